@@ -6,7 +6,7 @@ import contextlib
 import json
 import pathlib
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import duckdb
@@ -18,7 +18,7 @@ from archives import ON, Namespace, objects_in, settings
 from support import harness, stores
 from support.log_files import complete_lines
 from support.polling import PATIENCE, becomes
-from support.tools import last_release, release_0_4, release_0_5
+from support.tools import last_release
 from surface import admin_methods, request_of
 
 
@@ -358,16 +358,11 @@ def test_retention_waits_while_the_store_has_lost_runs(site: ArchiveSite) -> Non
     assert shop.archived() == ids(runs)
 
 
-@pytest.mark.parametrize(
-    ("old", "spoken"), [(last_release, 17), (release_0_5, 14), (release_0_4, 13)]
-)
-def test_an_archive_that_the_released_build_wrote(
-    site: ArchiveSite, old: Callable[[], pathlib.Path], spoken: int
-) -> None:
+def test_an_archive_that_the_released_build_wrote(site: ArchiveSite) -> None:
     """That build also reads what this one writes until the cluster's protocol rises."""
-    shop = site.start(str(old())).register()
+    shop = site.start(str(last_release())).register()
     runs, histories = site.old_runs(shop, 3)
-    for release, protocol in [(None, spoken), (old(), spoken), (None, spoken + 1)]:
+    for release, protocol in [(None, 17), (last_release(), 17), (None, 18)]:
         site.node.release = release
         site.node.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = str(protocol)
         site.node.restart()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import pathlib
 import re
 import shlex
 import subprocess
@@ -12,7 +11,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from subprocess import PIPE
 
-import grpc
 import pytest
 from failing_runs import (
     LATE_ATTEMPT,
@@ -23,11 +21,9 @@ from failing_runs import (
     waiting_activities,
 )
 
-from nodes import cluster
 from support.harness import Process, binary, process, run_everspan
 from support.newer_api import Api
-from support.polling import PATIENCE, retried, until
-from support.tools import release_0_5
+from support.polling import PATIENCE, until
 
 pytestmark = pytest.mark.everspan
 
@@ -177,32 +173,3 @@ def test_describe_names_only_the_causes_of_its_run(api: Api, run: Commands) -> N
     assert (cause["cause"], cause["subject"]) == ("no_worker", "typo")
     assert "stuck" not in (run(*command, "idle") + run(*command, "idle", "--json")).lower()
     assert "retry" not in run("stuck", code=3)
-
-
-def test_a_released_node_never_reports_a_retry(tmp_path: pathlib.Path) -> None:
-    """Release 0.5.0 can be the node that is called, or the leader of the run's shard."""
-    mixed = cluster(tmp_path)
-    old, new, _ = mixed.nodes
-    old.release = release_0_5()
-    with mixed:
-        api, names = Api(new.address), {}
-
-        def has_both_outcomes() -> bool:
-            name = str(uuid.uuid4())
-            waiting_activities(api, name, name)
-            done = run_everspan(*RETRY, "-w", name, "--address", new.address)
-            [activity] = describe(api, name).pending_activities
-            waits = activity.HasField("next_attempt_schedule_time")
-            assert (done.returncode, "after 0.5.0" in done.stdout) == (waits, waits), done
-            names[waits] = name
-            return len(names) == 2
-
-        # An election can interrupt a call or lose a task. The next attempt has a new run.
-        until(
-            lambda: retried(has_both_outcomes, grpc.RpcError),
-            "a run on an old leader, and one on a new leader",
-            timeout=3 * PATIENCE,
-        )
-        through_old = Commands(old.address, "default")
-        assert "after 0.5.0" in through_old(*RETRY, "-w", names[True], code=1)
-        assert "runs release 0.5.0" in through_old("workflow", "describe", "-w", names[True])

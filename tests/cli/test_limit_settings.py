@@ -19,7 +19,7 @@ from temporalio.common import Priority
 from support.concurrency_limits import Limits, Refused
 from support.harness import Process, process, run_everspan
 from support.polling import until
-from support.tools import last_release, release_0_5
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
 
@@ -118,16 +118,11 @@ def test_a_change_says_what_it_did(node: Process) -> None:
     limits(node, f"remove {scope}")
 
 
-def test_several_rates_need_the_upgrade_and_survive_a_restart(tmp_path: pathlib.Path) -> None:
+def test_several_rates_survive_a_restart(tmp_path: pathlib.Path) -> None:
     scope, own = "--activity-type A --by-fairness-key", process(tmp_path, tmp_path / "data")
     commands = [f"set {scope} --rate 5/1m --rate 9/1d", f"override {scope} --key gold --rate 7/1s"]
-    own.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "15"}
+    own.environment = {CREATE: "task-queue=q rate=2/1h rate=1/1s"}
     with own:
-        for words in commands:
-            assert "needs protocol 16" in run(own, words).stderr
-        assert stored(own) == []
-        own.environment = {CREATE: "task-queue=q rate=2/1h rate=1/1s"}
-        own.restart()
         until(lambda: stored(own), own.tail)
         for words in commands:
             limits(own, words)
@@ -241,22 +236,12 @@ def test_an_invalid_declaration_is_rejected(
         pass
 
 
-def test_declared_limits_wait_for_the_upgrade_and_survive_a_backup(tmp_path: pathlib.Path) -> None:
+def test_declared_limits_survive_a_backup(tmp_path: pathlib.Path) -> None:
     declared = "activity-type=A rate=100/1m,workflow-type=W keep=newest,task-queue=q permits=3"
     expected = [(3, None, False), (None, PER_MINUTE, False), (None, None, True)]
     own = process(tmp_path, tmp_path / "data")
-    own.environment = {CREATE: declared, "EVERSPAN_CLUSTER_PROTOCOL_MAX": "14"}
+    own.environment = {CREATE: declared}
     with own:
-        for request in [
-            {"scope": {"task_queue": "q"}, "rate": PER_MINUTE},
-            {"scope": {"activity_type": "A"}, "places": 1},
-            {"scope": {"workflow_type": "W"}, "keep_newest": True},
-        ]:
-            with pytest.raises(Refused, match="upgrade all nodes"):
-                Limits(own.http).call("SetConcurrencyLimit", **request)
-        assert [settings(limit) for limit in as_json(own, "list")] == expected[:1]
-        own.environment = {CREATE: declared}
-        own.restart()
         until(lambda: len(stored(own)) == 3, own.tail)
         own.environment = {}
         own.restart()
@@ -280,7 +265,7 @@ def test_declared_limits_wait_for_the_upgrade_and_survive_a_backup(tmp_path: pat
 
 def test_limits_of_the_released_build_open_whole(tmp_path: pathlib.Path) -> None:
     own = process(tmp_path, tmp_path / "data", ["--search-attribute=Customer=Keyword"])
-    own.release = release_0_5()
+    own.release = last_release()
     with own:
         for scope in "--task-queue q", "--workflow-type W":
             limits(own, f"set {scope} --permits 2 --reason why")
@@ -292,21 +277,13 @@ def test_limits_of_the_released_build_open_whole(tmp_path: pathlib.Path) -> None
             limits(own, f"override {scope} --key gold --permits 7")
         before = stored(own)
         assert len(before) == 5
-        # The release would ignore the new fields, and apply the rest of each request.
-        for words in [
-            "set --task-queue q --permits 9 --rate 1/1s",
-            "set --workflow-type W --permits 9 --keep newest",
-            "remove --activity-type A --by-fairness-key",
-        ]:
-            done = run(own, words)
-            assert done.returncode == 1 and "upgrade all nodes" in done.stderr, done.stderr
         own.release = None
         own.restart()
         assert stored(own) == before
 
         limits(own, "set --workflow-type W --rate 100/1m --keep newest")
         words = f"limits concurrency set --workflow-type W --places 4 --address {own.address}"
-        subprocess.run([release_0_5(), *words.split()], check=True, timeout=60)
+        subprocess.run([last_release(), *words.split()], check=True, timeout=60)
         assert settings(as_json(own, "show --workflow-type W")["limit"]) == (4, PER_MINUTE, True)
 
 

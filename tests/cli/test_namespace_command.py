@@ -11,11 +11,8 @@ import pytest
 import requests
 
 from command import Cli
-from nodes import cluster
 from support.harness import Process, process, run_everspan
 from support.newer_api import Api
-from support.polling import until
-from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -112,25 +109,6 @@ def test_temporal_keeps_the_retention_of_completed_runs(
             "operator", "namespace", "update", "-n", name, flag
         )
     assert " 10d (completed: 1d)\n" in run(node, "describe", name)
-
-
-def test_a_released_node_prevents_a_retention_of_completed_runs(tmp_path: pathlib.Path) -> None:
-    mixed = cluster(tmp_path)
-    old, new, _ = mixed.nodes
-    old.release = release_0_5()
-    update, reason = ("update", "default", "--retention-completed=1h", "-y"), "upgrade all nodes"
-    with mixed:
-        for node in (old, new):
-            refusal = run(node, *update, code=1)
-            assert reason in refusal and "cluster.protocol_max" in refusal
-        api, data = Api(new.address), {COMPLETED: "1h"}
-        assert reason in api.refusal("UpdateNamespace", update_info={"data": data})
-        assert reason in api.refusal("RegisterNamespace", namespace="other", data=data)
-        assert not stored(new, "default").get("data")
-        old.release = None
-        old.restart()
-        words = ("namespace", *update, "--address", new.address)
-        until(lambda: "(completed: 1h)" in run_everspan(*words).stdout, "the end of the upgrade")
 
 
 def test_json_matches_temporal(

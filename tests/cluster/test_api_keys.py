@@ -1,4 +1,4 @@
-"""API keys in a cluster: after a restart, in a backup, and beside older releases."""
+"""API keys in a cluster: after a restart, and in a backup."""
 
 from __future__ import annotations
 
@@ -13,15 +13,12 @@ from temporalio.service import RPCError
 
 from nodes import PATIENCE, Cluster, Node
 from nodes import cluster as make
-from support.cluster.upgrades import again
 from support.harness import admin_key_setting, run_everspan
-from support.polling import eventually, until
+from support.polling import eventually
 
 pytestmark = pytest.mark.everspan
 
 ADMIN_KEY = "an-admin-key-of-the-tests-0123456789"
-# What a release speaks that does not know of API keys.
-WITHOUT = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "5"}
 
 
 @pytest.fixture
@@ -109,21 +106,3 @@ async def test_all_nodes_know_them(tmp_path: pathlib.Path, guarded: dict[str, st
             assert not await counts(node, gone) and not await counts(node, later)
         listed = keys(new.nodes[1], "list").stdout
         assert kept.split("_")[1] in listed and listed.count(" default ") == 2, listed
-
-
-async def test_they_come_with_the_last_node(
-    tmp_path: pathlib.Path, guarded: dict[str, str]
-) -> None:
-    """While a node is of a release without API keys, the cluster issues none and says why."""
-    with make(tmp_path, environment=guarded | WITHOUT) as cluster:
-        for node in cluster.nodes:
-            refused = keys(cluster.others(node)[0], "create", "--role", "read", "--all-namespaces")
-            assert refused.returncode == 1
-            assert "a node of this cluster runs a release without API keys" in refused.stderr
-            await asyncio.to_thread(again, cluster, node, guarded)
-
-        def is_new() -> bool:
-            return cluster.look()["protocol"] > 5
-
-        await asyncio.to_thread(until, is_new, lambda: str(cluster.look()))
-        await until_all(cluster, create(cluster.nodes[0]), True)

@@ -8,19 +8,11 @@ from datetime import timedelta
 
 import pytest
 from temporalio import activity
-from temporalio.api.common.v1 import ActivityType
-from temporalio.api.taskqueue.v1 import TaskQueue
-from temporalio.api.workflowservice.v1 import (
-    DescribeNamespaceRequest,
-    StartActivityExecutionRequest,
-)
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
-from temporalio.service import RPCStatusCode
 from temporalio.worker import Worker
 
 from nodes import cluster as make
-from support.rpcs import raises_status
 
 pytestmark = pytest.mark.everspan
 
@@ -67,22 +59,3 @@ async def test_they_survive_leaders_and_slots(tmp_path: pathlib.Path) -> None:
             assert info.sdk_name == "temporal-python" and info.sdk_version
         count = await client.count_activities("ExecutionStatus = 'Completed'")
         assert count.count == COUNT
-
-
-async def test_they_wait_for_the_last_node(tmp_path: pathlib.Path) -> None:
-    """While a node is of a release that does not know them, none begins."""
-    with make(tmp_path, environment={"EVERSPAN_CLUSTER_PROTOCOL_MAX": "3"}) as cluster:
-        client = await Client.connect(cluster.nodes[0].address)
-        described = await client.workflow_service.describe_namespace(
-            DescribeNamespaceRequest(namespace="default")
-        )
-        assert not described.namespace_info.capabilities.standalone_activities
-        request = StartActivityExecutionRequest(
-            namespace="default",
-            activity_id="early",
-            activity_type=ActivityType(name="work"),
-            task_queue=TaskQueue(name="q"),
-        )
-        request.start_to_close_timeout.FromSeconds(60)
-        with raises_status(RPCStatusCode.UNAVAILABLE):
-            await client.workflow_service.start_activity_execution(request)

@@ -24,9 +24,6 @@ from support.timing import sized
 
 pytestmark = pytest.mark.everspan
 
-# What an older release speaks, which knows no such limits.
-OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "6"}
-
 
 def limits(node: Node, *words: str, code: int = 0) -> Any:
     """What `everspan limits` says."""
@@ -217,23 +214,3 @@ async def test_shards_that_split_and_merge_lose_no_count(tmp_path: pathlib.Path)
             await eventually(
                 lambda: {has(node) for node in cluster.nodes} == {before}, f"{before}", 60
             )
-
-
-async def test_executions_of_an_older_release_are_counted(tmp_path: pathlib.Path) -> None:
-    """Once all nodes are of this one. Until then, nobody sets a limit that some would not know."""
-    with make(tmp_path, environment=OLD) as cluster:
-        [client, *_] = await connect(cluster)
-        for n in range(20):
-            await client.start_workflow("Any", id=f"w{n}", task_queue="nobody")
-        refusal = limits(cluster.nodes[0], "set", "--namespace", "default", "--open", "1", code=1)
-        assert "without per-namespace limits" in refusal
-        assert has(cluster.nodes[0]) == (0, 0)
-        for node in cluster.nodes:
-            await asyncio.to_thread(node.stop)
-            node.environment = {}
-            node.spawn()
-            await asyncio.to_thread(node.await_serving)
-            await asyncio.to_thread(cluster.await_leaders)
-        await await_sums(cluster, 20)
-        limit(cluster.nodes[1], "--open", "20")
-        assert await starts(await connect(cluster)) == []

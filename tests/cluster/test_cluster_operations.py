@@ -9,13 +9,11 @@ import nexusrpc
 import nexusrpc.handler
 import pytest
 from temporalio import nexus, workflow
-from temporalio.api.workflowservice.v1 import DescribeNamespaceRequest
 from temporalio.client import Client
-from temporalio.service import RPCStatusCode
 
 from helpers import working
 from nodes import cluster as make
-from support.rpcs import create_worker_endpoint, raises_status
+from support.rpcs import create_worker_endpoint
 
 pytestmark = pytest.mark.everspan
 
@@ -74,17 +72,3 @@ async def test_they_survive_leaders_and_slots(tmp_path: pathlib.Path) -> None:
             assert await results == [2 * number for number in range(COUNT)]
         count = await client.count_nexus_operations("ExecutionStatus = 'Completed'")
         assert count.count == COUNT
-
-
-async def test_they_wait_for_the_last_node(tmp_path: pathlib.Path) -> None:
-    """While a node is of a release that does not know them, none begins."""
-    with make(tmp_path, environment={"EVERSPAN_CLUSTER_PROTOCOL_MAX": "3"}) as cluster:
-        client = await Client.connect(cluster.nodes[0].address)
-        described = await client.workflow_service.describe_namespace(
-            DescribeNamespaceRequest(namespace="default")
-        )
-        assert not described.namespace_info.capabilities.standalone_nexus_operation
-        await create_worker_endpoint(client, "numbers", "q")
-        numbers = client.create_nexus_client(service=Numbers, endpoint="numbers")
-        with raises_status(RPCStatusCode.UNAVAILABLE):
-            await numbers.start_operation(Numbers.double, 1, id="early")

@@ -32,7 +32,6 @@ def willing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         node.environment = node.environment | {"EVERSPAN_CLUSTER_ZONE": zone}
     with own:
         own.await_settled({1: 4, 2: 4, 3: 4})
-        until(lambda: own.look()["protocol"] >= 14, "no protocol")
         yield own
 
 

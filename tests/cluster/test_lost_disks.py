@@ -29,7 +29,6 @@ LOST = "this node has lost its log, and asks to rejoin the cluster"
 def own(tmp_path: pathlib.Path) -> Iterator[Cluster]:
     """A cluster whose logs soon drop entries, so that new replicas must copy rows."""
     with make(tmp_path, environment={"EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "200"}) as cluster:
-        until(lambda: all(cluster.look(n)["protocol"] >= 14 for n in cluster.nodes), "no protocol")
         yield cluster
 
 

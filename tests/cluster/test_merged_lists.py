@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import pathlib
 
 import pytest
@@ -11,12 +10,10 @@ from temporalio.api.workflowservice.v1 import ListWorkflowExecutionsRequest
 from temporalio.client import Client
 
 from nodes import cluster as make
-from support.cluster.upgrades import protocol
-from support.polling import until
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
 
-RELEASED = os.environ.get("EVERSPAN_RELEASED_BIN", "")
 SHARDS = 12
 
 
@@ -41,14 +38,9 @@ async def listed(clients: list[Client], size: int, query: str = "") -> list[str]
 async def test_pages_are_in_order_and_complete(tmp_path: pathlib.Path, has_old_node: bool) -> None:
     cluster = make(tmp_path, environment={"EVERSPAN_SHARDS_COUNT": str(SHARDS)})
     cluster.shards = SHARDS
-    if has_old_node and RELEASED:
-        cluster.nodes[0].release = pathlib.Path(RELEASED)
-    elif has_old_node:
-        first = cluster.nodes[0]
-        first.environment = first.environment | {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "11"}
+    if has_old_node:
+        cluster.nodes[0].release = last_release()
     with cluster:
-        if not has_old_node:
-            until(lambda: protocol(cluster)[0] >= 12, lambda: str(protocol(cluster)))
         clients = [await Client.connect(node.address) for node in cluster.nodes]
         ids: list[str] = []
         for n in range(90):

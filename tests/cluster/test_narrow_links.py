@@ -22,7 +22,6 @@ pytestmark = [pytest.mark.everspan, pytest.mark.long]
 async def test_a_copying_node_reaches_the_leaders_and_is_not_ready(tmp_path: pathlib.Path) -> None:
     with make(tmp_path, environment=FORGETFUL) as cluster, contextlib.ExitStack() as proxies:
         one, two, three = cluster.nodes
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         empty(three)
         await fill(one, 2_000)
         await let_go([one, two])
@@ -45,7 +44,6 @@ async def test_after_a_recovery_a_node_is_ready_with_its_rows(tmp_path: pathlib.
     """It does not wait for the other lost node."""
     with make(tmp_path, environment=FORGETFUL) as cluster, contextlib.ExitStack() as proxies:
         one, two, three = cluster.nodes
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         empty(three)
         await fill(one, 600)
         await let_go([one, two])
@@ -62,7 +60,6 @@ async def test_a_copy_with_tls_needs_no_16_kb_in_two_seconds(tmp_path: pathlib.P
     tls = {"EVERSPAN_CLUSTER_TLS": str(node_files(tmp_path / "tls"))}
     with make(tmp_path, environment=FORGETFUL | tls) as cluster, contextlib.ExitStack() as proxies:
         one, two, three = cluster.nodes
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         await fill(one, 16)
         await let_go([one, two])
         empty(three)

@@ -1,6 +1,6 @@
 """Nodes of this build beside nodes of a release, which `.ci/released` builds.
 
-`test_upgrade.py` only has this build speak older protocols, so it cannot notice that both ends
+`test_upgrade.py` only has this build speak the older protocol, so it cannot notice that both ends
 changed alike.
 """
 
@@ -11,7 +11,7 @@ import itertools
 import json
 import pathlib
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 from temporalio.api.workflowservice.v1 import SignalWithStartWorkflowExecutionRequest
@@ -28,12 +28,14 @@ from support.cluster.log_truncation import FORGETFUL, fill, let_go, times
 from support.cluster.restarts import roll, stop_together
 from support.cluster.signal_workflow import Talk
 from support.cluster.upgrades import again, protocol
-from support.concurrency_limits import Limits
 from support.polling import until
+from support.stored import stored_case
 from support.timing import long_case, sized
-from support.tools import last_release, release_0_4
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
+
+PROTOCOL_MAX = "EVERSPAN_CLUSTER_PROTOCOL_MAX"
 
 
 def assert_same_rows(cluster: Cluster) -> None:
@@ -53,15 +55,12 @@ def mixed(request: pytest.FixtureRequest, tmp_path: pathlib.Path) -> Iterator[Cl
         assert_same_rows(own)
 
 
-@pytest.mark.parametrize(
-    ("old", "engine"),
-    [(last_release, "sqlite"), (release_0_4, "sqlite"), long_case(release_0_4, "sled")],
-)
+@pytest.mark.parametrize("engine", ["sqlite", long_case("sled")])
 async def test_an_upgrade_can_be_undone_until_its_last_node(
-    tmp_path: pathlib.Path, old: Callable[[], pathlib.Path], engine: str
+    tmp_path: pathlib.Path, engine: str
 ) -> None:
     """No call fails meanwhile, and all workflows end as they should."""
-    cluster, released = make(tmp_path), old()
+    cluster, released = make(tmp_path), last_release()
     first, second, third = cluster.nodes
     for node in cluster.nodes:
         node.release = released
@@ -102,26 +101,6 @@ async def test_no_pause_is_needed_between_two_nodes(tmp_path: pathlib.Path) -> N
         await asyncio.to_thread(stop_together, cluster)
 
 
-async def test_a_single_node_counts_what_the_release_changed(tmp_path: pathlib.Path) -> None:
-    """The release changes executions, but not the sums and the index that this build stored."""
-    own = harness.process(tmp_path, tmp_path / "data")
-    # This keeps the way back.
-    own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "13"
-    for turn, release in enumerate([None, release_0_4(), None, None], start=1):
-        own.release = release
-        with own.killed_afterwards():
-            client = await Client.connect(own.address)
-            for n in range(8):
-                handle = await client.start_workflow("Any", id=f"{turn}-{n}", task_queue="nobody")
-                if n < 3:
-                    await handle.terminate()
-            counted = await client.count_workflows("GROUP BY ExecutionStatus")
-            by_status = {group.group_values[0]: group.count for group in counted.groups}
-            assert by_status == {"Running": 5 * turn, "Terminated": 3 * turn}
-            early = "StartTime < '2200-01-01T00:00:00Z'"
-            assert (await client.count_workflows(early)).count == 8 * turn
-
-
 async def test_a_signal_with_start_is_known_after_an_upgrade(tmp_path: pathlib.Path) -> None:
     async def start(request_id: str) -> str:
         request = SignalWithStartWorkflowExecutionRequest(
@@ -136,34 +115,10 @@ async def test_a_signal_with_start_is_known_after_an_upgrade(tmp_path: pathlib.P
         service = (await Client.connect(own.address)).workflow_service
         return (await service.signal_with_start_workflow_execution(request)).run_id
 
-    own = harness.process(tmp_path, tmp_path / "data")
-    own.release = release_0_4()
-    with own:
-        runs = [await start(request_id) for request_id in "abc"]
-        own.release = None
-        own.restart()
+    # Release 0.4.0 took these three requests.
+    runs = stored_case("signals-with-start", tmp_path)["runs"]
+    with harness.process(tmp_path, tmp_path / "data") as own:
         assert [await start(request_id) for request_id in "abc"] == runs
-
-
-@pytest.mark.long
-async def test_the_hold_of_a_dead_import_ends_under_a_released_leader(
-    tmp_path: pathlib.Path,
-) -> None:
-    cluster = make(tmp_path)
-    for node in cluster.nodes:
-        node.release = release_0_4()
-    with cluster:
-        leader = cluster.nodes[cluster.look()["meta_leader"] - 1]
-        upgraded = cluster.others(leader)[0]
-        upgraded.release = None
-        await asyncio.to_thread(again, cluster, upgraded, {})
-        # The release lists a hold like any limit.
-        limits = Limits(leader.http)
-        reason = "no limit grants a permit until an import has brought all holders"
-        limits.call("SetConcurrencyLimit", scope={"workflow_type": "hold"}, places=0, reason=reason)
-        assert limits.all()
-        until(lambda: not limits.all(), "the hold stays", 60, every=1)
-        assert cluster.nodes[cluster.look()["meta_leader"] - 1].release
 
 
 async def test_each_node_serves_a_busy_queue(mixed: Cluster) -> None:
@@ -222,3 +177,71 @@ async def test_workflows_talk_while_shards_split_and_merge(mixed: Cluster) -> No
             await handle.signal(Talk.end)
         heard = [await handle.result() for handle in handles]
     assert all(abs(heard[n] - heard[n ^ 1]) == 1 for n in range(len(heard))), heard
+
+
+def assert_names_both_remedies(log: str) -> None:
+    assert "upgrade all nodes to 0.8.0" in log and "Or stop all nodes" in log, log
+
+
+def half_upgraded(directory: pathlib.Path) -> Cluster:
+    """Nodes of the last release, of which the third speaks what the one before it did."""
+    cluster = make(directory)
+    for node in cluster.nodes:
+        node.release = last_release()
+    cluster.nodes[2].environment = cluster.nodes[2].environment | {PROTOCOL_MAX: "16"}
+    return cluster
+
+
+async def test_node_beside_an_outdated_one_exits_and_leaves_the_cluster_as_it_was(
+    tmp_path: pathlib.Path,
+) -> None:
+    with half_upgraded(tmp_path) as cluster:
+        until(lambda: protocol(cluster) == (16, [17, 17, 16]), lambda: str(protocol(cluster)))
+        first = cluster.nodes[0]
+        load = Load([await Client.connect(node.address) for node in cluster.others(first)])
+        async with load.running():
+            await asyncio.to_thread(first.stop)
+            first.release = None
+            first.spawn()
+            assert await asyncio.to_thread(first.ends) != 0
+            assert_names_both_remedies(first.tail())
+            assert "node 3 speaks protocol 16" in first.tail()
+            first.release = last_release()
+            await asyncio.to_thread(first.start)
+        assert protocol(cluster) == (16, [17, 17, 16])
+        await load.finish(load.clients[0])
+        assert_same_rows(cluster)
+
+
+async def test_stopped_cluster_upgrades_without_a_member_and_then_refuses_it(
+    tmp_path: pathlib.Path,
+) -> None:
+    with half_upgraded(tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        await (await Client.connect(first.address)).start_workflow("T", id="old", task_queue="q")
+        for node in cluster.nodes:
+            node.kill9()
+        for node in (first, second):
+            node.release = None
+            node.spawn()
+        for node in (first, second):
+            node.await_serving()
+        await (await Client.connect(first.address)).get_workflow_handle("old").terminate()
+
+        # The protocol was recorded before that change, so an older release refuses the data.
+        first.kill9()
+        first.release, first.environment = last_release(), first.environment | {PROTOCOL_MAX: "16"}
+        first.spawn()
+        assert first.ends() != 0 and "the cluster speaks protocol 17" in first.tail()
+
+        third.spawn()
+        until(lambda: "a node rejects this node" in third.log.read_text(), third.tail)
+        assert_names_both_remedies(third.log.read_text())
+        # The refused node keeps no other from starting.
+        first.release, first.environment = None, second.environment
+        first.start()
+        third.kill9()
+        third.release, third.environment = None, second.environment
+        third.start()
+        until(lambda: protocol(cluster) == (18, [18] * 3), lambda: str(protocol(cluster)))
+        assert_same_rows(cluster)

@@ -37,7 +37,6 @@ def test_nodes_that_start_around_a_reduction_can_be_stopped(
     """Of two new nodes, the early ones have just joined. The others try after the command."""
     with make(tmp_path, size) as cluster:
         one = cluster.nodes[0]
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         set_nodes(cluster, size + 2)
         new = [cluster.new_node(), cluster.new_node()]
         for node in new[:early]:
@@ -63,7 +62,6 @@ def test_nodes_that_start_around_a_reduction_can_be_stopped(
 
 def test_add_node_admits_its_node(tmp_path: pathlib.Path) -> None:
     with make(tmp_path, 1) as cluster:
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         set_nodes(cluster, 1)
         assert_kept_out(two := cluster.new_node())
         done = cluster.command("add-node", "--peer-address", f"127.0.0.1:{harness.free_port()}")
@@ -74,7 +72,6 @@ def test_add_node_admits_its_node(tmp_path: pathlib.Path) -> None:
 @pytest.mark.long
 def test_a_node_that_nobody_stops_joins_without_a_command(tmp_path: pathlib.Path) -> None:
     with make(tmp_path, 1) as cluster:
-        until(lambda: cluster.look()["protocol"] >= 14, "no protocol")
         set_nodes(cluster, 1)
         assert_kept_out(two := cluster.new_node())
         until(two.is_ready, two.tail, timeout=180)

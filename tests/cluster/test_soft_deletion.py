@@ -227,38 +227,3 @@ async def test_nothing_runs_or_is_lost_through_a_failover(
         for name in IDS:
             [signal] = api.events(f"batched-{name}")[2:]
             assert signal.principal.name == "admin-key" and stood_still(signal.event_time)
-
-
-async def test_beside_an_older_node(tmp_path: pathlib.Path, environment: dict[str, str]) -> None:
-    """What older nodes cannot read is refused, or left out as they would leave it out."""
-    cluster = make(tmp_path, environment=environment)
-    cluster.nodes[2].environment = cluster.nodes[2].environment | {
-        "EVERSPAN_CLUSTER_PROTOCOL_MAX": "12"
-    }
-    with cluster:
-        api = Api(cluster.nodes[0].address, key=ADMIN_KEY)
-        assert api.refusal("SoftDeleteNamespace").startswith("UNIMPLEMENTED")
-        capabilities = api.call("DescribeNamespace").namespace_info.capabilities
-        assert not capabilities.standalone_nexus_operation_batch_operations
-        job = {"job_id": "j", "reason": "r", "visibility_query": "Service = 's'"}
-        refusal = api.refusal("StartBatchOperation", delete_nexus_operations_operation={}, **job)
-        assert "not supported" in refusal and "until all nodes" in refusal
-        job["visibility_query"] = "TemporalFairnessKey IS NULL"
-        refusal = api.refusal("StartBatchOperation", termination_operation={}, **job)
-        assert "TemporalFairnessKey" in refusal and "until all nodes" in refusal
-        for name in IDS:
-            api.start(name, propagated_nexus_serialization_context={"service": "s"})
-            events = api.poll("Workflow", name).history.events
-            assert not any(event.HasField("principal") for event in events)
-            started = events[0].workflow_execution_started_event_attributes
-            assert not started.HasField("propagated_nexus_serialization_context")
-        # An older node would show the attributes of a priority in descriptions.
-        api.start("urgent", priority={"priority_key": 1, "fairness_key": "gold"})
-        by_id = "WorkflowId = 'urgent'"
-        [listed] = await eventually(
-            lambda: api.call("ListWorkflowExecutions", query=by_id).executions, "the list"
-        )
-        names = set(listed.search_attributes.indexed_fields)
-        assert not names & {"TemporalPriorityKey", "TemporalFairnessKey"}
-        eager = api.start_activity("eager", request_eager_execution=True)
-        assert not eager.HasField("eager_activity_task")

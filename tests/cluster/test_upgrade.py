@@ -4,44 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import pathlib
-from datetime import datetime, timedelta, timezone
 
 import pytest
 from temporalio.client import Client
-from temporalio.service import RPCError
-from temporalio.testing import TimeSkipper
 
-from nodes import Node
 from nodes import cluster as make
 from starts import Load
 from support.cluster.upgrades import again, protocol
+from support.harness import process
 from support.polling import until
+from support.rollout import roll_out
 
 pytestmark = pytest.mark.everspan
 
-# What an older release speaks.
-OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "2"}
-YEAR = timedelta(days=365)
-
-
-async def skip_a_year(node: Node) -> None:
-    """Starts a workflow with a clock of its own, which older releases do not know."""
-    skipper = TimeSkipper(await Client.connect(node.address))
-    handle = await skipper.client.start_workflow(
-        "Any", id="ahead", task_queue="nobody", start_delay=YEAR
-    )
-    ahead = await skipper.get_current_time(handle) - datetime.now(timezone.utc)
-    assert YEAR - timedelta(hours=1) < ahead <= YEAR
-    await handle.terminate()
+# What the last release speaks.
+OLD = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "17"}
 
 
 async def test_a_new_protocol_comes_node_by_node(tmp_path: pathlib.Path) -> None:
     """It is spoken once the last node does, and by nobody without it after that. No call fails
     meanwhile."""
     with make(tmp_path, environment=OLD) as cluster:
-        assert protocol(cluster) == (2, [2, 2, 2])
-        with pytest.raises(RPCError, match="all nodes run this release"):
-            await skip_a_year(cluster.nodes[0])
+        assert protocol(cluster) == (17, [17, 17, 17])
         newest, load = 0, Load([])
         for node in cluster.nodes:
             # Those of the node's own clients would find nobody for a moment.
@@ -50,11 +34,10 @@ async def test_a_new_protocol_comes_node_by_node(tmp_path: pathlib.Path) -> None
                 await asyncio.to_thread(again, cluster, node, {})
                 found, each = protocol(cluster)
                 newest = each[node.number - 1]
-                assert newest > 2
-                assert found == 2 or node is cluster.nodes[-1]
+                assert newest > 17
+                assert found == 17 or node is cluster.nodes[-1]
         until(lambda: protocol(cluster) == (newest, [newest] * 3), lambda: str(protocol(cluster)))
         await load.finish(load.clients[0])
-        await skip_a_year(cluster.nodes[0])
         # An older release would not understand the others.
         last = cluster.nodes[-1]
         last.stop()
@@ -64,3 +47,29 @@ async def test_a_new_protocol_comes_node_by_node(tmp_path: pathlib.Path) -> None
         assert f"the cluster speaks protocol {newest}, but" in last.log.read_text()
         last.environment = {}
         cluster.start()
+
+
+async def test_a_rollout_goes_on_beside_an_older_release(tmp_path: pathlib.Path) -> None:
+    """Nodes are replaced right after the new version became current, and go on from there."""
+    with make(tmp_path, environment=OLD) as cluster:
+        last = cluster.nodes[-1]
+        client = await Client.connect(last.address)
+
+        async def midway() -> None:
+            for node in cluster.others(last):
+                await asyncio.to_thread(again, cluster, node, {})
+            assert protocol(cluster)[0] == 17
+
+        await roll_out(client, midway)
+        await asyncio.to_thread(again, cluster, last, {})
+        until(lambda: protocol(cluster)[0] > 17, lambda: str(protocol(cluster)))
+
+
+def test_protocol_max_below_the_last_release_is_refused_with_both_remedies(
+    tmp_path: pathlib.Path,
+) -> None:
+    server = process(tmp_path, tmp_path / "data")
+    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "16"}
+    server.spawn()
+    assert server.ends() != 0 and not (tmp_path / "data").exists()
+    assert "upgrade all nodes to 0.8.0" in server.tail() and "stop all nodes" in server.tail()

@@ -533,20 +533,3 @@ def test_gauges_follow_the_store_and_the_roles(tmp_path: pathlib.Path) -> None:
 def sees_all(node: Node) -> bool:
     """True once a node has logged that it reaches all three."""
     return '"reachable nodes","nodes":"[1, 2, 3]"' in node.log.read_text()
-
-
-def test_brokers_report_until_all_nodes_are_upgraded(tmp_path: pathlib.Path) -> None:
-    """Nodes of the last release report their own queues, so the others do the same."""
-    older = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "8", "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
-    cluster = make(tmp_path, environment=older)
-    queues = [f"queue-{n}" for n in range(9)]
-    with cluster:
-        # Queues change their node until all nodes see each other. Then, as in the last release,
-        # their gauges lack until the next task or poll.
-        becomes(lambda: all(sees_all(node) for node in cluster.nodes), True)
-        with grpc.insecure_channel(cluster.nodes[0].address) as channel:
-            for queue in queues:
-                start(WorkflowServiceStub(channel), "default", queue)
-        wanted = [(queue, 1) for queue in queues]
-        becomes(lambda: series(cluster.nodes, "everspan_task_backlog", "queue"), wanted)
-        becomes(lambda: series(cluster.nodes, "everspan_stuck_executions"), [(len(queues),)])

@@ -4,7 +4,6 @@ them."""
 from __future__ import annotations
 
 import asyncio
-import json
 import pathlib
 import random
 from collections.abc import Iterator
@@ -17,15 +16,12 @@ from temporalio.client import Client
 from helpers import working
 from nodes import cluster as make
 from support import harness
-from support.cluster.upgrades import again, protocol
 from support.durability.histories import checked_history, command, shout
-from support.polling import until
 from support.rpcs import reset_request
-from support.tools import release_0_4
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
 
-BEFORE_COMPRESSION = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "11"}
 STEPS = 6
 
 
@@ -39,10 +35,6 @@ def is_plain(directory: pathlib.Path, name: str) -> bool:
     """Whether a node's database has texts of this name as they were sent."""
     stored = b"".join(file.read_bytes() for file in (directory / "store").iterdir())
     return any(text(name, step)[:300].encode() in stored for step in range(STEPS))
-
-
-def format_of(directory: pathlib.Path) -> int:
-    return json.loads((directory / "everspan.json").read_text())["format"]
 
 
 @workflow.defn
@@ -92,8 +84,8 @@ async def finish(address: str, workflow_id: str) -> list[str]:
 
 @pytest.fixture
 def servers(tmp_path: pathlib.Path) -> Iterator[list[harness.Process]]:
-    """Three single nodes that have not started, with data in `tmp_path` / 0, 1 and 2."""
-    own = [harness.process(tmp_path, tmp_path / str(n)) for n in range(3)]
+    """Two single nodes that have not started, with data in `tmp_path` / 0 and 1."""
+    own = [harness.process(tmp_path, tmp_path / str(n)) for n in range(2)]
     yield own
     for server in own:
         if server.running:
@@ -103,8 +95,7 @@ def servers(tmp_path: pathlib.Path) -> Iterator[list[harness.Process]]:
 async def test_histories_survive_a_kill_a_reset_and_a_restore(
     servers: list[harness.Process], tmp_path: pathlib.Path
 ) -> None:
-    first, restored, limited = servers
-    first.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    first, restored = servers
     first.start()
     results = await send(first.address, "one", "apple")
     first.restart()
@@ -120,42 +111,30 @@ async def test_histories_survive_a_kill_a_reset_and_a_restore(
     command(first, "backup", "--to", str(tmp_path / "backup"))
     first.stop()
 
-    limited.environment = BEFORE_COMPRESSION
-    for server in (restored, limited):
-        server.start()
-        command(server, "restore", "--from", str(tmp_path / "backup"))
-        command(server, "thaw")
-        assert await checked_history(server.address, "one") == history
-        server.stop()
-    directories = [tmp_path / str(n) for n in range(3)]
-    assert [is_plain(directory, "apple") for directory in directories] == [False, False, True]
-    assert [format_of(directory) for directory in directories] == [2, 2, 1]
+    restored.start()
+    command(restored, "restore", "--from", str(tmp_path / "backup"))
+    command(restored, "thaw")
+    assert await checked_history(restored.address, "one") == history
+    restored.stop()
+    assert not any(is_plain(tmp_path / str(n), "apple") for n in range(2))
 
 
-async def test_the_released_build_shares_plain_and_compressed_rows(
+async def test_the_released_build_shares_compressed_rows(
     servers: list[harness.Process], tmp_path: pathlib.Path
 ) -> None:
-    server, restored, _ = servers
+    server, restored = servers
     results: list[str] = []
-    turns = [
-        (str(release_0_4()), BEFORE_COMPRESSION, "apple"),
-        ("", BEFORE_COMPRESSION, "pear"),
-        (str(release_0_4()), {}, "plum"),
-    ]
-    for release, environment, name in [
-        *turns,
-        ("", {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}, "cherry"),
-    ]:
-        server.release, server.environment = pathlib.Path(release) if release else None, environment
+    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "17"}
+    for name in ("apple", "pear", "plum", "cherry"):
+        server.release = None if server.release else last_release()
         server.restart()
         results += await send(server.address, "one", name, count=4 * STEPS)
     command(server, "backup", "--to", str(tmp_path / "backup"))
     history = await checked_history(server.address, "one")
     assert await finish(server.address, "one") == results
     server.stop()
-    assert is_plain(tmp_path / "0", "apple") and not is_plain(tmp_path / "0", "cherry")
 
-    server.release = restored.release = release_0_4()
+    server.release = restored.release = last_release()
     server.start()
     assert (
         await (await Client.connect(server.address)).get_workflow_handle("one").result() == results
@@ -164,34 +143,25 @@ async def test_the_released_build_shares_plain_and_compressed_rows(
     command(restored, "restore", "--from", str(tmp_path / "backup"))
     assert await checked_history(restored.address, "one") == history
 
-    # Without the setting, this build writes rows that the release would take for damaged.
+    # Without the setting, this build may write rows that the release does not know.
     server.release, server.environment = None, {}
     server.restart()
     command(server, "backup", "--to", str(tmp_path / "newer"))
     with pytest.raises(AssertionError, match="the backup needs protocol 18"):
         command(restored, "restore", "--from", str(tmp_path / "newer"))
-    server.release = release_0_4()
+    server.release = last_release()
     with pytest.raises(pytest.fail.Exception, match="protocol"):
         server.restart()
 
 
-async def test_a_cluster_compresses_once_all_nodes_can_read_it(tmp_path: pathlib.Path) -> None:
-    cluster = make(tmp_path, environment=BEFORE_COMPRESSION)
-    last = cluster.nodes[-1]
-    address, ids = last.address, [f"w{n}" for n in range(6)]
-    with cluster:
-        for node in cluster.nodes[:2]:
-            await asyncio.to_thread(again, cluster, node, {})
+async def test_compressed_histories_survive_a_split(tmp_path: pathlib.Path) -> None:
+    with make(tmp_path) as cluster:
+        last, ids = cluster.nodes[-1], [f"w{n}" for n in range(6)]
         for workflow_id in ids:
-            await send(address, workflow_id, "apple", count=100)
-        await asyncio.to_thread(again, cluster, last, {})
-        assert is_plain(last.data, "apple")
-        until(lambda: protocol(cluster)[0] > 11, lambda: str(protocol(cluster)))
-        for workflow_id in ids:
-            await send(address, workflow_id, "cherry", count=100)
-        histories = [await checked_history(address, workflow_id) for workflow_id in ids]
+            await send(last.address, workflow_id, "cherry", count=100)
+        histories = [await checked_history(last.address, workflow_id) for workflow_id in ids]
         for order in ("split", "verify"):
             command(last, order)
-        assert [await checked_history(address, workflow_id) for workflow_id in ids] == histories
+        assert [await checked_history(last.address, one) for one in ids] == histories
         last.stop()
         assert not is_plain(last.data, "cherry")

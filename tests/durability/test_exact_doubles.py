@@ -8,7 +8,7 @@ import pytest
 
 from support import harness
 from support.newer_api import Api
-from support.tools import release_0_5
+from support.stored import stored_case
 
 pytestmark = pytest.mark.everspan
 
@@ -38,22 +38,13 @@ def test_lists_and_filters_are_exact(tmp_path: pathlib.Path) -> None:
             assert listed(api, f"Score = {score!r}") == {name: score}
 
 
-@pytest.mark.parametrize("is_upgrade", [True, False])
-def test_another_release_closes_the_runs(tmp_path: pathlib.Path, is_upgrade: bool) -> None:
-    server = harness.process(tmp_path, tmp_path / "data")
-    server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "14"
-    starter, closer = (release_0_5(), None) if is_upgrade else (None, release_0_5())
-    server.release = starter
-    with server:
-        start_all(Api(server.address))
-    server.release = closer
-    with server:
+def test_runs_that_release_0_5_indexed_are_listed_once_after_closing(
+    tmp_path: pathlib.Path,
+) -> None:
+    stored_case("doubles", tmp_path)
+    with harness.process(tmp_path, tmp_path / "data") as server:
+        api = Api(server.address)
         for name in SCORES:
-            Api(server.address).call(
-                "TerminateWorkflowExecution", workflow_execution={"workflow_id": name}
-            )
-    # The released server fails at an index row without a record.
-    server.release = starter
-    with server:
-        found = listed(Api(server.address), "Score > 0")
-        assert found == (SCORES if is_upgrade else pytest.approx(SCORES))
+            api.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
+        assert listed(api, "Score > 0") == pytest.approx(SCORES)
+        assert not listed(api, "Score > 0 AND ExecutionStatus = 'Running'")

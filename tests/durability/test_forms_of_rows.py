@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import pathlib
 import sqlite3
 from datetime import timedelta
@@ -19,11 +18,10 @@ from support import harness
 from support.durability.histories import checked_history, command, shout
 from support.polling import until
 from support.rpcs import reset_request
+from support.stored import stored_case
 
 pytestmark = pytest.mark.everspan
 
-# Without the last release's binary, this build writes the old rows.
-RELEASED = os.environ.get("EVERSPAN_RELEASED_0_4_BIN", "")
 DONE = SearchAttributeKey.for_int("Done")
 FLAGS = ["--shards=1", "--search-attribute=Done=Int"]
 NOTE = "n" * 2_000
@@ -92,21 +90,11 @@ async def check(server: harness.Process, **done: int) -> None:
 
 
 async def test_runs_go_on_in_the_new_forms(tmp_path: pathlib.Path) -> None:
-    first, restored = (harness.process(tmp_path, tmp_path / n, FLAGS) for n in "ab")
-    first.release = pathlib.Path(RELEASED) if RELEASED else None
-    first.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    # Release 0.4.0 ran 4, 3 and 2 steps of "old", "closed" and "open", and ended "old".
+    stored_case("whole-rows", tmp_path)
+    first, restored = (harness.process(tmp_path, tmp_path / n, FLAGS) for n in ("data", "restored"))
+    first.environment = {"EVERSPAN_LOG_LEVEL": "info"}
     with first:
-        client = await Client.connect(first.address)
-        for name in ("old", "closed", "open"):
-            await client.start_workflow(Steps.run, id=name, task_queue="steps", memo={"note": NOTE})
-        await work(first, old=4, closed=3, open=1)
-        first.release = None
-        first.restart()
-        await work(first, old=0, open=1)
-        assert new_rows(first) == (0, 0, 0)
-
-        first.environment = {"EVERSPAN_LOG_LEVEL": "info"}
-        first.start()
         until(lambda: "indexes of task queues" in first.log.read_text(), first.tail)
         await work(first, closed=3, open=1)
         before = await checked_history(first.address, "closed")

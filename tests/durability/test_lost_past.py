@@ -22,7 +22,7 @@ from nodes import cluster as make
 from support import harness
 from support.harness import Process
 from support.rpc_table import ROWS
-from support.tools import last_release, release_0_4
+from support.tools import last_release
 from tokens import Subject
 
 pytestmark = pytest.mark.everspan
@@ -269,11 +269,10 @@ async def test_recover(tmp_path: pathlib.Path) -> None:
         await story.check(left)
 
 
-@pytest.mark.parametrize("old", [last_release, release_0_4])
-async def test_tokens_of_a_release(nodes: Nodes, old: Callable[[], pathlib.Path]) -> None:
+async def test_tokens_of_a_release(nodes: Nodes) -> None:
     """They are told apart as well, in a backup that the release wrote."""
     story = Story("story", ANSWERS)
-    node = nodes.new(release=str(old()))
+    node = nodes.new(release=str(last_release()))
     await story.before_the_backup(node)
     backup = nodes.backup()
     await story.after_the_backup(node)

@@ -25,15 +25,6 @@ async def add_workflow(server: harness.Process, **settings: str) -> int:
         return (await client.count_workflows()).count
 
 
-async def test_the_rows_stay_while_the_first_release_may_return(tmp_path: pathlib.Path) -> None:
-    server = harness.process(tmp_path, tmp_path / "data", ["--shards=1"])
-    await add_workflow(server, storage_engine="sled", cluster_protocol_max="3")
-    assert await add_workflow(server, cluster_protocol_max="3") == 2
-    assert not (tmp_path / "data/store/rows.db").exists()
-    assert await add_workflow(server) == 3
-    assert (tmp_path / "data/store/rows.db").exists()
-
-
 @pytest.mark.parametrize("is_link", [False, True])
 async def test_rows_on_a_disk_of_their_own_stay(tmp_path: pathlib.Path, is_link: bool) -> None:
     server = harness.process(tmp_path, tmp_path / "data", ["--shards=1"])
@@ -90,7 +81,7 @@ def test_a_move_that_failed_despite_room_is_repeated(tmp_path: pathlib.Path) -> 
 async def test_the_last_release_reads_the_moved_rows(tmp_path: pathlib.Path) -> None:
     old, new = (harness.process(tmp_path, tmp_path / "data", ["--shards=1"]) for _ in range(2))
     old.release = last_release()
-    await add_workflow(old, storage_engine="sled", cluster_protocol_max="13")
-    assert await add_workflow(new, cluster_protocol_max="13") == 2
+    await add_workflow(old, storage_engine="sled", cluster_protocol_max="17")
+    assert await add_workflow(new, cluster_protocol_max="17") == 2
     assert (tmp_path / "data/store/rows.db").exists()
     assert await add_workflow(old) == 3

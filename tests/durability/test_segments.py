@@ -20,7 +20,6 @@ from nodes import cluster as make
 from support import harness
 from support.polling import until
 from support.segments import TINY_SEGMENTS
-from support.tools import release_0_5
 
 pytestmark = pytest.mark.everspan
 
@@ -117,29 +116,6 @@ async def test_lookups_and_lists_are_right_after_each_kill(own: harness.Process)
             own.start()
             await orders.check(own)
     assert query(own.data_dir, "PRAGMA user_version") == 2
-
-
-async def test_release_without_segments_opens_the_data_only_while_the_protocol_is_held(
-    own: harness.Process,
-) -> None:
-    orders = Orders()
-    own.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "14"
-    for release in (release_0_5(), None, release_0_5()):
-        own.release = release
-        with own:
-            if not orders.stored:
-                harness.add_search_attributes(own.address)
-            await orders.change(own, 40)
-            await orders.check(own)
-    own.release, own.environment = None, FREQUENT
-    with own:
-        await orders.change(own, 40)
-        own.restart()
-        await orders.check(own)
-    own.release = release_0_5()
-    own.spawn()
-    assert own.ends() != 0
-    assert "the tables have format 2" in own.tail()
 
 
 async def test_single_node_restores_a_damaged_block(own: harness.Process) -> None:

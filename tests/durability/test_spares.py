@@ -25,6 +25,7 @@ from notified import numbered, orders, subscribe
 from support import harness
 from support.polling import eventually, until
 from support.receivers import ALLOW_LOOPBACK, Receiver
+from support.stored import stored_case
 from support.timing import sized
 
 pytestmark = pytest.mark.everspan
@@ -96,10 +97,10 @@ DAMAGES = {
 }
 
 
-def node(directory: pathlib.Path, protocol: int = 14) -> tuple[harness.Process, pathlib.Path]:
+def node(directory: pathlib.Path) -> tuple[harness.Process, pathlib.Path]:
     """A single node, and its database."""
     server = harness.process(directory, directory / "data", ["--shards=1"])
-    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": str(protocol), **ALLOW_LOOPBACK}
+    server.environment = dict(ALLOW_LOOPBACK)
     return server, directory / "data" / "store" / "rows.db"
 
 
@@ -141,11 +142,14 @@ async def assert_delivered_once(server: harness.Process) -> None:
         assert (await kinds(client.get_workflow_handle(name))).count(event) == 1
 
 
-@pytest.mark.parametrize(("protocol", "kind"), [(13, b"o"), (14, b"p")])
-async def test_any_damage_of_any_row(tmp_path: pathlib.Path, protocol: int, kind: bytes) -> None:
-    """Protocol 13 leaves the messages in the outbox, and 14 sets them aside."""
-    server, original = node(tmp_path, protocol)
-    (await hold_messages(server, original))()
+@pytest.mark.parametrize("kind", [b"o", b"p"])
+async def test_any_damage_of_any_row(tmp_path: pathlib.Path, kind: bytes) -> None:
+    """This build sets such messages aside. Under protocol 13, they stayed in the outbox."""
+    server, original = node(tmp_path)
+    if kind == b"o":
+        stored_case("messages-in-outbox", tmp_path)
+    else:
+        (await hold_messages(server, original))()
     assert keys(original, kind)
     rows = keys(original, b"oOpi")
     # A node waits a second before it retries the messages that it has set aside.
@@ -154,7 +158,7 @@ async def test_any_damage_of_any_row(tmp_path: pathlib.Path, protocol: int, kind
     for number, (key, damage) in enumerate(cases):
         print(key, damage)
         shutil.copytree(tmp_path / "data", tmp_path / str(number) / "data")
-        server, file = node(tmp_path / str(number), protocol)
+        server, file = node(tmp_path / str(number))
         DAMAGES[damage](file, key)
         with server:
             await assert_delivered_once(server)
@@ -215,8 +219,8 @@ def hide(file: pathlib.Path, key: bytes) -> None:
 
 
 async def test_a_damaged_page_hides_no_message(tmp_path: pathlib.Path) -> None:
-    server, file = node(tmp_path, 13)
-    (await hold_messages(server, file))()
+    stored_case("messages-in-outbox", tmp_path)
+    server, file = node(tmp_path)
     # One of them may be in an interior page.
     for key in keys(file, b"o")[::-3]:
         hide(file, key)

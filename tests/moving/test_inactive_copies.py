@@ -18,7 +18,7 @@ from support.harness import Server, process
 from support.moving.clients import workers
 from support.moving.history_files import MODES, bring, command, export, namespace
 from support.polling import eventually
-from support.tools import release_0_4
+from support.stored import stored_case
 
 pytestmark = pytest.mark.everspan
 
@@ -76,29 +76,14 @@ async def test_a_copy_is_shown_and_does_not_move(pair: Pair, tmp_path: pathlib.P
     await check_is_shown(client, run_id)
 
 
-async def test_a_copy_of_the_released_server(pair: Pair, tmp_path: pathlib.Path) -> None:
+async def test_copy_that_release_0_4_imported_is_shown_as_inactive(tmp_path: pathlib.Path) -> None:
+    facts = stored_case("inactive-copy", tmp_path)
     server = process(tmp_path, tmp_path / "data")
-    server.release = release_0_4()
     with server:
-        client, run_id = await copy_beside_its_original(server, tmp_path)
-        check_stays(Pair(server, pair.new), client)
-    server.release = None
-    with server:
+        client = await Client.connect(server.address, namespace=facts["namespace"])
         await await_marked(client)
     with server:
-        await check_is_shown(client, run_id)
-
-
-async def test_a_copy_from_the_time_of_an_upgrade(tmp_path: pathlib.Path) -> None:
-    server = process(tmp_path, tmp_path / "data")
-    server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"] = "13"
-    with server:
-        client, run_id = await copy_beside_its_original(server, tmp_path)
-        assert (await client.count_workflows(COPIES)).count == 0
-    del server.environment["EVERSPAN_CLUSTER_PROTOCOL_MAX"]
-    with server:
-        await await_marked(client)
-        await check_is_shown(client, run_id)
+        await check_is_shown(client, facts["run_id"])
 
 
 @pytest.mark.parametrize("is_parent_live", [False, True])

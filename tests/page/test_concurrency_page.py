@@ -12,12 +12,11 @@ import requests
 from playwright.sync_api import Page, expect
 from temporalio.common import Priority
 
-from nodes import cluster
 from orders import QUEUE
 from shop import Shop
 from steps import Steps, act
 from support.concurrency_limits import Limits
-from support.harness import Process, process, run_everspan
+from support.harness import Process, process
 from support.page.inputs import HOSTILE
 from support.polling import until
 from tabs import field, press
@@ -142,32 +141,6 @@ def test_pages_and_rows_show_that_a_line_is_stalled(tmp_path: pathlib.Path, tab:
         # A line without places stands on purpose.
         limits.set(0, task_queue=QUEUE)
         expect(part).to_contain_text("which has none", timeout=30_000)
-        tab.goto("about:blank")
-
-
-def test_a_waiter_says_that_its_line_was_not_checked(tmp_path: pathlib.Path, tab: Page) -> None:
-    """The search for deadlocks fails until a cluster's upgrade is complete."""
-    environment = {
-        "EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0",
-        "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
-    }
-    own = cluster(tmp_path, environment=environment)
-    node = own.nodes[0]
-    with own, contextlib.closing(Shop(node.address)) as shop:
-        limits = Limits(node.http)
-        limits.set(1, workflow_type="Order")
-        for waiters, id in enumerate(["holder", "waiter"]):
-            shop.start(id)
-            limits.await_gate(1, waiters, workflow_type="Order")
-        tab.goto(f"http://{node.http}{WORKFLOWS}/waiter")
-        work = tab.locator("#work")
-        expect(work).to_contain_text("held by holder (the server could not check", timeout=30_000)
-        assert "More may be stuck" in run_everspan("stuck", "--address", node.address).stdout
-        # A line without places needs no search.
-        limits.set(0, workflow_type="Order")
-        expect(work).to_contain_text("which has none", timeout=30_000)
-        expect(work).not_to_contain_text("could not check", timeout=30_000)
-        assert "More may be stuck" not in run_everspan("stuck", "--address", node.address).stdout
         tab.goto("about:blank")
 
 

@@ -147,7 +147,7 @@ async def test_no_worker_gets_an_erased_run(sites: Sites) -> None:
 
 
 async def test_an_erasure_reaches_a_moment_before_the_upgrade(sites: Sites) -> None:
-    [east] = await primary_with_standbys(sites, EVERSPAN_CLUSTER_PROTOCOL_MAX="13")
+    [east] = await primary_with_standbys(sites, EVERSPAN_CLUSTER_PROTOCOL_MAX="17")
     [node] = east.members
     await begin(east, "erased")
     moment = (await await_shipped(node))["manifest"]
@@ -156,11 +156,10 @@ async def test_an_erasure_reaches_a_moment_before_the_upgrade(sites: Sites) -> N
     east.start()
     erase(east, "erased")
     await await_shipped(node)
-    for protocol, kept in [("14", {"first"}), ("13", {"first", "erased"})]:
-        new = sites.site(protocol, 1, EVERSPAN_CLUSTER_PROTOCOL_MAX=protocol)
-        new.start()
-        new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
-        assert await listed(new) == kept
+    new = sites.site("new", 1, EVERSPAN_CLUSTER_PROTOCOL_MAX="17")
+    new.start()
+    new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
+    assert await listed(new) == {"first"}
 
 
 def add_erasures(archive: stores.Bucket, count: int) -> None:
@@ -399,7 +398,6 @@ def test_commands_tell_of_a_lost_majority(sites: Sites) -> None:
     east = sites.site("east", 1, count=3, **settings(sites.directory / "archive"))
     east.start()
     shop = Namespace([east.address])
-    becomes(lambda: east.does("cluster", "status")["protocol"] >= 14, True)
     shop.register()
     Site(east.members[1:]).kill()
     words = ["cluster", "backup", "--to", sites.directory / "files", "--address", east.address]

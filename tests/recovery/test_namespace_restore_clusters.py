@@ -17,9 +17,8 @@ def restore(sites: Sites, name: str) -> list[str]:
     return ["cluster", "restore", *source, "-n", "default", "--as", name]
 
 
-async def test_standalone_activities_reach_all_nodes_once_they_are_upgraded(sites: Sites) -> None:
-    behind = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
-    [east] = await primary_with_standbys(sites, **behind)
+async def test_standalone_activities_reach_all_nodes(sites: Sites) -> None:
+    [east] = await primary_with_standbys(sites)
     old, large = Api(east.address), {"payloads": [{"data": bytes(1_900_000)}]}
     old.start_activity("large", input=large)
     token = old.poll("Activity", "large").task_token
@@ -28,9 +27,6 @@ async def test_standalone_activities_reach_all_nodes_once_they_are_upgraded(site
     for name in "abcdef":
         old.start_activity(name)
     await await_shipped(east.members[0])
-    refused = east.command(*restore(sites, "back"))
-    assert (refused.returncode, refused.stdout.count("finish the cluster's upgrade")) == (1, 7)
-
     west = sites.site("west", 3, 3)
     west.start()
     assert west.does(*restore(sites, "back"))["standalone_activities"] == 6

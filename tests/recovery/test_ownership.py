@@ -37,7 +37,7 @@ from support import harness, stores
 from support.harness import run_everspan
 from support.polling import becomes, eventually, until
 from support.timing import long_case
-from support.tools import release_0_4
+from support.tools import last_release
 
 pytestmark = [pytest.mark.everspan, pytest.mark.overlap(sites=own_sites)]
 
@@ -79,11 +79,10 @@ async def test_an_empty_cluster_takes_nothing_over(sites: Sites) -> None:
 async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
     await primary_with_standbys(sites)
     new = sites.site("new", 1, count=3, EVERSPAN_BACKUP_TO=str(sites.store))
-    # They create the cluster, but agree on no claims. A refused attribute then ends their start.
+    # They create the cluster. A refused attribute then ends their start.
     for node in new.members:
         usual = node.environment
         node.environment = usual | {
-            "EVERSPAN_CLUSTER_PROTOCOL_MAX": "13",
             "EVERSPAN_SEARCH_ATTRIBUTES_CREATE": "WorkflowId=Int",
         }
         node.spawn()
@@ -93,7 +92,9 @@ async def test_founders_that_failed_still_check_the_store(sites: Sites) -> None:
     new.kill()
     for node in (first, second):
         node.spawn()
-    until(lambda: "waits for all its initial members" in first.tail(50), lambda: first.tail(20))
+    for node in (first, second):
+        node.await_serving()
+        assert not Site([node]).takes_changes()
     absent.spawn()
     for node in new.members:
         node.await_serving()
@@ -195,7 +196,7 @@ async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, write
     both = settings(sites.directory / "archive") | {"EVERSPAN_BACKUP_TO": str(sites.store)}
     east, new = sites.site("east", 1, **both), sites.site("new", 2, **both)
     if writer == "released":
-        east.members[0].release = release_0_4()
+        east.members[0].release = last_release()
     east.start()
     shop = Namespace([east.address]).register()
     run = shop.echo()
@@ -211,9 +212,8 @@ async def test_one_command_puts_a_restored_cluster_in_charge(sites: Sites, write
 
     new.start()
     new.does("cluster", "restore", "--from", str(sites.store), "--at", str(moment))
-    if writer == "this build":
-        for command in ("promote", "thaw"):
-            assert "seems to be alive" in new.refuses("cluster", command)
+    for command in ("promote", "thaw"):
+        assert "seems to be alive" in new.refuses("cluster", command)
     assert new.status()["role"] == "frozen"
     east.kill()
     done = new.does("cluster", "promote", "--old-primary-stopped")

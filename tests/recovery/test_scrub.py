@@ -12,7 +12,7 @@ from temporalio.client import Client
 from sites import Site, Sites, await_listed, begin
 from support.harness import Process
 from support.polling import until
-from support.tools import release_0_4
+from support.stored import stored_case
 
 pytestmark = pytest.mark.everspan
 
@@ -75,18 +75,13 @@ async def test_a_cluster_with_an_absent_node_and_its_standby(sites: Sites) -> No
 
 
 async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sites) -> None:
-    site = sites.site("one", 1, EVERSPAN_CLUSTER_PROTOCOL_MAX="13", EVERSPAN_LOG_LEVEL="info")
+    site = sites.site("one", 1, EVERSPAN_LOG_LEVEL="info")
     [node] = site.members
-    node.release = release_0_4()
-    site.start()
-    await store_secret(site, node)
-    site.command("workflow", "delete", "-w", SECRET).check_returncode()
-    await await_listed(site, {"kept"})
-    await begin(site, "later")
-    node.stop()
-    assert node.data_dir and holders(node)
+    # Release 0.4.0 has deleted a run, and left its bytes in the files.
+    stored_case("deleted-secret", sites.directory)
+    node.data_dir = sites.directory / "data"
+    assert holders(node)
     (node.data_dir / "everspan.scrubbed").write_text("1000\n")
-    node.release = None
     site.start()
     await_gone(node)
     node.environment |= OFTEN
@@ -94,8 +89,6 @@ async def test_an_overdue_scrub_removes_what_the_released_server_left(sites: Sit
     until(
         lambda: "finished secure deletion in the data directory" in node.log.read_text(), node.tail
     )
-    node.release, node.environment = release_0_4(), {}
-    node.restart()
     await await_listed(site, {"kept", "later"})
 
 

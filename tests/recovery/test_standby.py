@@ -572,7 +572,7 @@ async def test_long_polls_outlast_a_switch_over_and_an_empty_site_gets_no_client
 
 
 async def test_a_single_standby_takes_no_rows_beyond_its_protocol(sites: Sites) -> None:
-    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "17"}
     east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store), **held)
     west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **held)
     east.start()

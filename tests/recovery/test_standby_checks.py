@@ -22,7 +22,7 @@ from support.cluster.failing_syncs import preloaded
 from support.conversations import cli
 from support.polling import until
 from support.timing import long_case
-from support.tools import release_0_4
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
 
@@ -263,16 +263,16 @@ async def test_no_switch_over_if_all_replicas_are_damaged(sites: Sites) -> None:
 
 
 async def test_the_released_build_switches_over_and_back(sites: Sites) -> None:
-    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
+    held = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "17"}
     east = sites.site("east", 1, EVERSPAN_BACKUP_TO=str(sites.store))
     west = sites.site("west", 1, EVERSPAN_STANDBY_OF=str(sites.store), **held)
-    east.members[0].release = release_0_4()
+    east.members[0].release = last_release()
     east.start()
     west.start()
     await begin(east, "first")
     for old, new in ((east, west), (west, east)):
         old.await_status(lambda status: any(x["manifest"] for x in status["standbys"]))
         done = old.command("cluster", "switch-over")
-        assert done.returncode == 0 and "checks no records" in done.stdout
+        assert done.returncode == 0, done.stderr
         new.await_role("primary")
         await await_listed(new, {"first"})

@@ -48,13 +48,13 @@ from permit_holders import (
 from support.concurrency_limits import Limits
 from support.harness import Process, binary, process
 from support.polling import eventually
+from support.stored import stored_case
 from support.timing import long_case
 
 pytestmark = pytest.mark.everspan
 
 QUEUE = "q"
 BY_KEY = {"by_fairness_key": True}
-PROTOCOL_MAX = "EVERSPAN_CLUSTER_PROTOCOL_MAX"
 JOBS = {"workflow_type": "Job"}
 # Workflow IDs on the two sides of a ramp of 50%.
 RAMPED, UNRAMPED = ["job-0", "job-1"], ["job-3", "job-4"]
@@ -140,12 +140,19 @@ class Shop:
         return handle
 
 
+# Release 0.4.0 has started the family of the test that uses it, and ended both "gone".
+STORED = "stored"
+
+
 @pytest_asyncio.fixture
 async def shop(tmp_path: pathlib.Path, request: pytest.FixtureRequest) -> AsyncIterator[Shop]:
     """A server without limits, and a worker. A line counts as standing at once."""
     BEGAN.clear()
     settings = getattr(request, "param", {})
-    server = process(tmp_path, tmp_path / "data" if PROTOCOL_MAX in settings else None)
+    if is_stored := settings == STORED:
+        settings = {}
+        stored_case("descendants", tmp_path)
+    server = process(tmp_path, tmp_path / "data" if is_stored else None)
     server.environment = {"EVERSPAN_LIMITS_UNPOLLED_TASK_WAIT_MS_MAX": "0"}
     server.environment |= settings
     with server:
@@ -266,7 +273,7 @@ async def test_a_child_borrows_after_its_parents_run_is_gone(
 
 @pytest.mark.parametrize(
     ("shop", "step"),
-    [({}, "none"), ({}, "continue"), ({}, "reset"), ({PROTOCOL_MAX: "13"}, "upgrade")],
+    [({}, "none"), ({}, "continue"), ({}, "reset"), (STORED, "upgrade")],
     indirect=["shop"],
 )
 async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str) -> None:
@@ -287,14 +294,15 @@ async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str
     async def have_both_answers() -> bool:
         return all(new >= old + 2 for new, old in zip(await changes(), before, strict=True))
 
-    await shop.running("Holder", "root")
-    for parent, name in pairwise(["root", "lender", "gone", "gone too"]):
-        await spawn(parent, name)
-    await spawn("root", "uncle")
-    await spawn("uncle", "cousin", "later")
     heirs = ["heir-0", "heir-1"]
-    for name in heirs:
-        await spawn("gone too", name, "later" if step in ("none", "upgrade") else QUEUE)
+    if step != "upgrade":
+        await shop.running("Holder", "root")
+        for parent, name in pairwise(["root", "lender", "gone", "gone too"]):
+            await spawn(parent, name)
+        await spawn("root", "uncle")
+        await spawn("uncle", "cousin", "later")
+    for name in [] if step == "upgrade" else heirs:
+        await spawn("gone too", name, "later" if step == "none" else QUEUE)
         if step == "continue":
             first = handle(name, run_id=(await handle(name).describe()).run_id)
             await order(first, "move", "later")
@@ -303,11 +311,7 @@ async def test_a_descendant_borrows_past_deleted_ancestors(shop: Shop, step: str
             await begins(handle(name))
             await handle(name).terminate()
     if step == "upgrade":
-        await handle("gone too").terminate()
-        await handle("gone").terminate()
-        before = await changes()
-        del shop.server.environment[PROTOCOL_MAX]
-        await asyncio.to_thread(shop.server.restart)
+        before = json.loads((shop.server.data_dir.parent / "facts.json").read_text())["changes"]
         await eventually(have_both_answers, "the answers of the root and the parent")
     for name in "root", "uncle", "gone", "gone too":
         await shop.client.workflow_service.delete_workflow_execution(

@@ -17,7 +17,7 @@ from support import harness
 from support.polling import eventually
 from support.rpcs import reset_request
 from support.sdk.nexus_bank import Place, Transfer
-from support.tools import release_0_4
+from support.stored import stored_case
 
 pytestmark = pytest.mark.everspan
 # The event that completes the parent's first task.
@@ -118,39 +118,23 @@ async def test_a_reset_to_before_a_child(client: Client, name: str, policy: str)
 
 
 async def test_a_second_reset_ends_a_child_that_nobody_adopted(tmp_path: pathlib.Path) -> None:
-    server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
-    # Under this protocol, a child keeps the base run as its parent.
-    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
-    with server:
+    """Release 0.4.0 has reset the parent twice, and its child still names the base run."""
+    facts = stored_case("child-not-adopted", tmp_path)
+    with harness.process(tmp_path, tmp_path / "data") as server:
         client = await Client.connect(server.address)
-        async with working(client, name, FAMILY):
-            parent, child = await family(client, name, name, ParentClosePolicy.TERMINATE)
-        base = (await parent.describe()).run_id
-        await reset(client, name, base)
-        await reset(client, name, base)
+        child = client.get_workflow_handle(facts["child"])
         await child.signal(Ward.hear, "alive")
-        await reset(client, name, base, BEFORE_START)
+        await reset(client, "parent", facts["base"], BEFORE_START)
         await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
 
 
-@pytest.mark.parametrize("by", ["released", "protocol"])
-async def test_a_reset_before_the_upgrade(tmp_path: pathlib.Path, by: str) -> None:
-    server, name = harness.process(tmp_path, tmp_path / "data"), "parent"
-    server.environment = {"EVERSPAN_CLUSTER_PROTOCOL_MAX": "13"}
-    if by == "released":
-        server.release = release_0_4()
-    with server:
+async def test_a_reset_before_the_upgrade(tmp_path: pathlib.Path) -> None:
+    """Release 0.4.0 has terminated a parent with its child, and then reset the parent."""
+    stored_case("reset-after-termination", tmp_path)
+    with harness.process(tmp_path, tmp_path / "data") as server:
         client = await Client.connect(server.address)
-        async with working(client, name, FAMILY):
-            parent, child = await family(client, name, name, ParentClosePolicy.TERMINATE)
-        await parent.terminate()
-        await await_event(child, "WORKFLOW_EXECUTION_TERMINATED")
-        await reset(client, name)
-    server.release, server.environment = None, {}
-    with server:
-        client = await Client.connect(server.address)
-        async with working(client, name, FAMILY):
-            assert await result(client.get_workflow_handle(name)) == "TerminatedError"
+        async with working(client, "parent", FAMILY):
+            assert await result(client.get_workflow_handle("parent")) == "TerminatedError"
 
 
 @pytest.mark.parametrize("then", ["", "delete", "reuse"])

@@ -218,9 +218,6 @@ class Process(Server):
         """Starts the binary, without waiting."""
         with self.log.open("ab") as log:
             environment = {**SETTINGS, **os.environ, **self.environment}
-            if self.release and str(self.release) != os.environ.get("EVERSPAN_RELEASED_BIN"):
-                # Releases up to 0.6.0 refuse this setting, and behave as if it were 0.
-                environment.pop("EVERSPAN_CLUSTER_LAG_DISK_BYTES_MAX", None)
             self._child = subprocess.Popen(self.command(), stdout=log, stderr=log, env=environment)
 
     def start(self) -> None:

@@ -61,20 +61,6 @@ def needs(name: str) -> pathlib.Path:
 
 def last_release() -> pathlib.Path:
     """The server that must work side by side with this build."""
-    return _release("the last release", "EVERSPAN_RELEASED_BIN", ".ci/released")
-
-
-def release_0_5() -> pathlib.Path:
-    """The last server with protocol 14, which lacks rates, debounce and immediate retries."""
-    return _release("release 0.5.0", "EVERSPAN_RELEASED_0_5_BIN", ".ci/released 0.5.0")
-
-
-def release_0_4() -> pathlib.Path:
-    """The last server with protocol 13, for tests of the migrations from it."""
-    return _release("release 0.4.0", "EVERSPAN_RELEASED_0_4_BIN", ".ci/released 0.4.0")
-
-
-def _release(name: str, variable: str, command: str) -> pathlib.Path:
-    if path := os.environ.get(variable):
+    if path := os.environ.get("EVERSPAN_RELEASED_BIN"):
         return pathlib.Path(path)
-    pytest.skip(f"{name} is not built: export {variable}=$({command})")
+    pytest.skip("the last release is not built: export EVERSPAN_RELEASED_BIN=$(.ci/released)")

@@ -17,14 +17,7 @@ fn main() {
         .name("Peers")
         .package("everspan.peers.v1")
         .method(method("hello", "Hello", "Hello", "Hello").build())
-        .method(method("log", "Log", "Envelope", "Envelope").client_streaming().build())
         .method(method("ask", "Ask", "Envelope", "Envelope").build())
-        .method(
-            method("converse", "Converse", "Frames", "Frames")
-                .client_streaming()
-                .server_streaming()
-                .build(),
-        )
         .build();
     Builder::new().compile(&[service]);
 }

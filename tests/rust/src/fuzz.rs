@@ -241,7 +241,7 @@ fn shard_rows(key: &[u8], value: &[u8]) {
     let _ = shard.store.last_taken(ShardId(1));
     if let Ok(mut outbox) = Outbox::load(&shard.store) {
         for to in outbox.receivers() {
-            let _ = outbox.next(&shard.store, &shard.messages, to);
+            let _ = outbox.next(&shard.store, to);
         }
     }
     let _ = shard.wakes.load(&shard.store.table, NOW);

@@ -47,7 +47,7 @@ use tracing::warn;
 use uuid::Uuid;
 
 pub use crate::options::ContinuousOptions;
-use crate::row_check::{CheckProgress, CheckReport, RowChecker};
+use crate::row_check::{CheckReport, RowChecker};
 use context::{Context, NO_STORE};
 use coordinator::{Command, Coordinator};
 pub use peer_requests::message_samples;
@@ -135,10 +135,7 @@ impl ContinuousBackup {
     /// # Errors
     /// `UNAVAILABLE` if the metadata Raft group has no leader.
     pub async fn status(&self) -> Result<BackupStatus> {
-        let Placement { meta, peers, shards, .. } = &self.context.placement;
-        if !shards.can_hold() {
-            return Ok(status::describe(&self.context).await);
-        }
+        let Placement { meta, peers, .. } = &self.context.placement;
         // This node may win the election that it waits for.
         meta.snapshot_if_led().await?;
         let leader = meta.leader();
@@ -172,9 +169,6 @@ impl ContinuousBackup {
         let peers = &self.context.placement.peers;
         if node == peers.me() {
             return Ok(self.checker.poll(id));
-        }
-        if peers.protocol() < wire::STANDBY_CHECKS {
-            return Ok(CheckReport { progress: CheckProgress::Done, repair_blocker: None });
         }
         self.context.request(node, &BackupPeerRequest::CheckRows(id), CHECK_REPORT_MAX).await
     }
@@ -223,10 +217,10 @@ impl ContinuousBackup {
     /// this before it leaves a cluster, since the cluster may lose its majority without it.
     pub async fn flush(&self) {
         let (context, since) = (&self.context, everspan_clock::now());
-        let Placement { meta, peers, shards, .. } = &context.placement;
+        let Placement { meta, peers, .. } = &context.placement;
         let whole_at = || context.merge_freshness(None).and_then(|known| known.whole_at);
         let is_led = || meta.leads() || peers.is_reachable(meta.leader());
-        let writes = shards.can_hold() && meta.snapshot().mode().takes_changes();
+        let writes = meta.snapshot().mode().takes_changes();
         if peers.is_alone() || !writes || whole_at().is_none() {
             return;
         }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use everspan_admin_api::BackupPart;
-use everspan_shard::{Changes, Routes, Shards, cut_of, decompress_row, is_local_row};
+use everspan_shard::{Changes, Routes, Shards, decompress_row, is_local_row};
 use everspan_storage::Batch;
 use everspan_types::{Backoff, Error, Result, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
@@ -42,17 +42,8 @@ pub(super) enum CopyGoal {
     Pause,
     /// Send the changes up to the cut (the backup's final log positions) with this number. The map has the last log
     /// entry to send for each shard.
-    Cut(u64, BTreeMap<ShardId, CopyEnd>),
+    Cut(u64, BTreeMap<ShardId, u64>),
     Done,
-}
-
-/// Identifies the log entry at which a shard's copy ends.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum CopyEnd {
-    Index(u64),
-    /// The copy ends at the first log entry that writes a marker row with at least this number. Only for clusters whose
-    /// protocol cannot pause commits to get consistent log positions.
-    Row(u64),
 }
 
 /// How far a copy has got in its shard's log.
@@ -62,35 +53,26 @@ struct CopyPosition {
     after: u64,
     /// The rows copied so far may reflect log entries up to this index, since the shard changes while it is read.
     paged: u64,
-    /// The number in the last marker row that was sent. Clusters that cannot pause commits write such a row to mark
-    /// where a backup ends.
-    row: u64,
 }
 
 impl CopyPosition {
     /// True if the shard's copy already includes log entries beyond `end`, and so cannot stop there.
-    fn has_passed(&self, end: CopyEnd) -> bool {
-        match end {
-            CopyEnd::Index(last) => self.after.max(self.paged) > last,
-            CopyEnd::Row(number) => self.row >= number,
-        }
+    fn has_passed(&self, end: u64) -> bool {
+        self.after.max(self.paged) > end
     }
 
     /// Moves this position over the log entries in `changes`, up to `end`. Returns the merged rows of those entries,
     /// and whether `end` was reached.
-    fn advance(&mut self, changes: &Changes, end: Option<CopyEnd>) -> Result<(Batch, bool)> {
-        let last = if let Some(CopyEnd::Index(last)) = end { last } else { u64::MAX };
+    fn advance(&mut self, changes: &Changes, end: Option<u64>) -> Result<(Batch, bool)> {
+        let last = end.unwrap_or(u64::MAX);
         let mut rows = Batch::default();
         for (index, data) in &changes.entries {
             if *index > last {
                 return Ok((rows, true));
             }
             let batch = Batch::decode(data).map_err(|e| Error::internal(e.to_string()))?;
-            (self.after, self.row) = (*index, self.row.max(cut_of(&batch).unwrap_or(0)));
+            self.after = *index;
             rows.merge(batch);
-            if matches!(end, Some(CopyEnd::Row(number)) if self.row >= number) {
-                return Ok((rows, true));
-            }
         }
         // A reply omits entries without rows, and may stop before the applied one.
         Ok((rows, changes.entries.is_empty() && changes.applied >= last))
@@ -274,7 +256,7 @@ mod tests {
 
     #[test]
     fn shard_copy_stops_at_final_log_index_of_backup() {
-        let end = CopyEnd::Index(7);
+        let end = 7;
         let advance = |applied, indices: &[u64]| {
             let entries = indices.iter().map(|index| (*index, Batch::default().encode())).collect();
             let mut position = CopyPosition { after: 4, ..CopyPosition::default() };
@@ -285,7 +267,7 @@ mod tests {
         assert_eq!(advance(9, &[5]), (5, false), "the reply was full");
         assert_eq!(advance(6, &[]), (4, false), "the replica lags");
         assert_eq!(advance(7, &[]), (4, true), "the last entries have no rows");
-        let has_passed = |(after, paged)| CopyPosition { after, paged, row: 0 }.has_passed(end);
+        let has_passed = |(after, paged)| CopyPosition { after, paged }.has_passed(end);
         assert_eq!([(7, 7), (8, 4), (4, 8)].map(has_passed), [false, true, true]);
     }
 }

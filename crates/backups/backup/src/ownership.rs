@@ -28,5 +28,5 @@ pub(crate) use heartbeat::HEARTBEATS;
 pub use heartbeat::Heartbeat;
 pub(crate) use keeper::{Keeper, KnownBackup, archives_in};
 pub(crate) use start::STORE_WAIT_MAX;
-pub use start::{StartFacts, check_claims, has_other_owner};
+pub use start::{StartFacts, check_claims};
 pub(crate) use writer::{EMPTY_STORE, StoreWriter, store_writer};

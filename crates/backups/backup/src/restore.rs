@@ -13,7 +13,7 @@ use everspan_meta::{ClusterRole, MetaHandle};
 use everspan_placement::Placement;
 use everspan_shard::Fill;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId, wire};
+use everspan_types::{Error, Result, ShardId};
 use futures::{
     StreamExt,
     future::{BoxFuture, try_join_all},
@@ -142,13 +142,12 @@ async fn freeze(meta: &MetaHandle) -> Result<()> {
 
 /// Checks that all nodes can read the backup's rows.
 async fn check_protocol(placement: &Placement, info: &BackupInfo) -> Result<()> {
-    let required = info.protocol.max(wire::CLUSTER_ROLES.into());
+    let required = info.protocol;
     let (peers, until) = (&placement.peers, Instant::now() + PROTOCOL_TIMEOUT);
     while u32::from(peers.protocol()) < required {
         if u32::from(peers.speaks()) < required || Instant::now() >= until {
-            let what = if required == info.protocol { "the backup" } else { "a restore" };
             return Err(Error::FailedPrecondition(format!(
-                "{what} needs protocol {required}, but this cluster uses protocol {}: upgrade all of its nodes",
+                "the backup needs protocol {required}, but this cluster uses protocol {}: upgrade all of its nodes",
                 peers.protocol()
             )));
         }

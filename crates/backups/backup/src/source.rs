@@ -13,11 +13,8 @@ use everspan_clock::now;
 use everspan_meta::Snapshot;
 use everspan_placement::Placement;
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Result, ShardId, Time, wire};
-use futures::{
-    future::try_join_all,
-    stream::{self, BoxStream, StreamExt},
-};
+use everspan_types::{Error, Result, ShardId, Time};
+use futures::stream::{self, BoxStream, StreamExt};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -28,7 +25,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::{
-    copier::{Copier, CopyEnd, CopyGoal, CopyStep},
+    copier::{Copier, CopyGoal, CopyStep},
     cutter::{Cutter, last_shard},
 };
 
@@ -138,7 +135,6 @@ impl Backup {
         };
         self.send(BackupPart { begins: true, rows, ..BackupPart::default() }).await?;
         let count = u32::try_from(self.shards.len()).unwrap_or(u32::MAX);
-        let protocol = self.placement.peers.protocol();
         let info = BackupInfo {
             id: Uuid::new_v4().to_string(),
             cluster: std::mem::take(&mut self.name),
@@ -147,7 +143,7 @@ impl Backup {
             shards: count,
             taken_at: taken_at.to_proto().to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
-            protocol: if protocol >= wire::VERSIONED_BACKUPS { protocol.into() } else { 0 },
+            protocol: self.placement.peers.protocol().into(),
         };
         info!(backup = info.id, shards = count, took = ?began.elapsed(), "a backup is complete");
         self.send(BackupPart { info: Some(info), ..BackupPart::default() }).await?;
@@ -244,21 +240,14 @@ impl Backup {
     /// false if a copy has already passed its position, or must start over.
     async fn cut(&mut self, number: u64) -> Result<bool> {
         let shards = &self.placement.shards;
-        if shards.can_hold() {
-            self.goal.send_replace(CopyGoal::Pause);
-            let cut = async { shards.take_cut(&shards.report_logs(&[]).await?).await }.await;
-            let cut = cut.map_err(VoidCut::into_error)?;
-            let ends: BTreeMap<_, _> =
-                cut.iter().map(|at| (at.shard, CopyEnd::Index(at.index))).collect();
-            if !ends.keys().eq(self.shards.keys()) {
-                return Ok(false);
-            }
-            self.goal.send_replace(CopyGoal::Cut(number, ends));
-        } else {
-            let ends = self.shards.keys().map(|shard| (*shard, CopyEnd::Row(number))).collect();
-            self.goal.send_replace(CopyGoal::Cut(number, ends));
-            try_join_all(self.shards.keys().map(|shard| shards.cut(*shard, number))).await?;
+        self.goal.send_replace(CopyGoal::Pause);
+        let cut = async { shards.take_cut(&shards.report_logs(&[]).await?).await }.await;
+        let cut = cut.map_err(VoidCut::into_error)?;
+        let ends: BTreeMap<_, _> = cut.iter().map(|at| (at.shard, at.index)).collect();
+        if !ends.keys().eq(self.shards.keys()) {
+            return Ok(false);
         }
+        self.goal.send_replace(CopyGoal::Cut(number, ends));
         loop {
             let is_void =
                 |step: &CopyStep| *step == CopyStep::Copying || *step == CopyStep::Missed(number);

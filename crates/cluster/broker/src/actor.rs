@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use everspan_clock::unskipped_time as now;
 use everspan_memory::{Account, Fill, Pool, budget};
-use everspan_types::{NamespaceId, QueueKey, ShardId, Time, wire};
+use everspan_types::{NamespaceId, QueueKey, ShardId, Time};
 use tokio::sync::oneshot;
 
 use self::{
@@ -26,7 +26,7 @@ use crate::{
     polled::PolledQueue,
     queue::QueueStatus,
     scale::PartitionLimits,
-    source::{TaskSource, count},
+    source::TaskSource,
     wire::PollReply,
 };
 
@@ -86,18 +86,13 @@ impl Driver for NodeDriver {
         self.dispatcher.owners.nodes.is_alone()
     }
 
-    fn reports_backlog(&self) -> bool {
-        let peers = &self.dispatcher.owners.nodes;
-        !peers.may_send(wire::QUEUE_REPORTS)
-    }
-
     fn is_short_of_memory(&self) -> bool {
         budget().fill(Pool::Queues) >= Fill::Full
     }
 
     fn leaders(&self) -> Option<ShardLeaders> {
         let owners = &self.dispatcher.owners;
-        owners.leaders(owners.nodes.protocol(), self.source.leaders())
+        owners.leaders(self.source.leaders())
     }
 }
 
@@ -145,15 +140,6 @@ impl BrokerActor {
                 }
                 Action::AnnouncePlan(plan) => dispatcher.send_each(owners.broadcast(&plan)),
                 Action::Planned(queue) => dispatcher.send_all(&Broadcast::Planned(queue)),
-                Action::Count(queue) => {
-                    let (addr, source) = (ctx.address(), source.clone());
-                    actix::spawn(async move {
-                        // If a shard fails to answer, the next housekeeping counts again.
-                        if let Ok(counts) = count(&*source, &queue).await {
-                            addr.do_send(BrokerInput::Counted { queue, count: counts.total() });
-                        }
-                    });
-                }
                 Action::TickAt(tick) => {
                     let later = ctx.run_later(tick.since(at), |actor, ctx| {
                         actor.timer = None;

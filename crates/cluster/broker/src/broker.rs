@@ -37,8 +37,6 @@ use crate::{
 pub const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// Measurements between two rounds of housekeeping, which drops idle queues and sets gauges.
 const HOUSEKEEPING: u64 = 5;
-/// Most queues whose tasks each housekeeping counts in all shards.
-const COUNTED_MAX: usize = 100;
 /// Least growth of the queues, in bytes, after which a broker checks whether the node is short of memory.
 const GROWTH_MIN: usize = 1 << 20;
 
@@ -53,9 +51,6 @@ struct Slot {
     /// Tasks offered and handed out since the last measurement. Tasks of sticky queues do not count.
     offered: u32,
     given: u32,
-    /// True once a task was there that is not of a sticky queue. SDKs make a sticky queue for each worker, which would
-    /// flood the metrics, and polls of older nodes do not carry the kind of their queue.
-    has_metric: bool,
     /// True if a poll or a task was for a sticky queue. Lists of queues leave it out.
     is_sticky: bool,
     /// False for a cluster's sticky queue. Every worker has one, so shards repeat their offers instead of being asked.
@@ -72,7 +67,6 @@ impl Slot {
             self.is_sticky = true;
         } else {
             self.offered += 1;
-            self.has_metric = true;
         }
     }
 }
@@ -146,20 +140,10 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
                 self.with_known(at, &partition, |q, now| q.started(now, match_id, outcome));
             }
             Input::Backlog { partition, shard, page } => {
-                let has_tasks = page.as_ref().is_ok_and(|p| p.offers.iter().any(|o| !o.sticky));
-                if let Some(slot) = self.slots.get_mut(&partition) {
-                    slot.has_metric |= has_tasks;
-                }
                 self.with_known(at, &partition, |q, now| match page {
                     Ok(page) => q.backlog(now, shard, page),
                     Err(_) => q.backlog_failed(now, shard),
                 });
-            }
-            Input::Counted { queue, count } => {
-                let first = PartitionKey { queue, number: 0 };
-                if self.slots.contains_key(&first) {
-                    set_gauge(&first.queue, count);
-                }
             }
             Input::Abandon(sticky) => self.with_known(at, &sticky, Queue::abandon),
             Input::Broadcast(broadcast) => self.handle_broadcast(at, broadcast),
@@ -361,7 +345,6 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             is_leaving: false,
             offered: 0,
             given: 0,
-            has_metric: false,
             is_sticky: false,
             reads_shards,
             scale: Scale::default(),
@@ -433,9 +416,6 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         slot.given += u32::try_from(actions.iter().filter(given).count()).unwrap_or(0);
         if is_over {
             self.slots.remove(&key);
-            if key.number == 0 {
-                remove_gauge(&key.queue);
-            }
         }
         for action in actions {
             self.act(&key, action, is_leaving);
@@ -509,30 +489,13 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
         }
     }
 
-    /// Drops idle queues and updates the metrics of waiting tasks.
+    /// Drops idle queues and updates their metric.
     fn keep_house(&mut self, at: BrokerContext<'_>) {
         self.stopped.expire(at.now);
         self.reconcile(at);
-        let mut uncounted = Vec::new();
-        let reports = at.driver.reports_backlog();
-        if let Some(gauge) = metrics::BACKLOG.as_ref().filter(|_| !reports) {
-            gauge.reset();
-        }
-        self.slots.retain(|key, slot| {
-            let partition = &slot.partition;
-            let is_kept = partition.of() > 1 || !partition.queue.is_idle(at.now);
-            if !reports || key.number > 0 || !slot.has_metric && partition.of() == 1 {
-                // The first partition reports for the whole queue.
-            } else if !is_kept {
-                remove_gauge(&key.queue);
-            } else if partition.of() > 1 || partition.queue.has_unread() {
-                uncounted.push(key.queue.clone());
-            } else {
-                set_gauge(&key.queue, partition.queue.in_memory() as u64);
-            }
-            is_kept
+        self.slots.retain(|_, Slot { partition, .. }| {
+            partition.of() > 1 || !partition.queue.is_idle(at.now)
         });
-        self.actions.extend(uncounted.into_iter().take(COUNTED_MAX).map(Action::Count));
         if let Some(gauge) = metrics::QUEUES.as_ref() {
             // The brokers of a node share the gauge.
             let queues = i64::try_from(self.slots.len()).unwrap_or(i64::MAX);
@@ -549,22 +512,5 @@ fn count_answer(kind: TaskKind, is_task: bool, is_sync: bool) {
     };
     for counter in counters.into_iter().flatten() {
         counter.with_label_values(&[kind.name()]).inc();
-    }
-}
-
-fn set_gauge(key: &QueueKey, count: u64) {
-    if let Some(gauge) = metrics::BACKLOG.as_ref() {
-        let namespace = key.namespace.to_string();
-        gauge
-            .with_label_values(&[namespace.as_str(), &key.name, key.kind.name()])
-            .set(i64::try_from(count).unwrap_or(i64::MAX));
-    }
-}
-
-fn remove_gauge(key: &QueueKey) {
-    if let Some(gauge) = metrics::BACKLOG.as_ref() {
-        let namespace = key.namespace.to_string();
-        // The gauge may not exist: a queue can be dropped before it is counted.
-        let _ = gauge.remove_label_values(&[namespace.as_str(), &key.name, key.kind.name()]);
     }
 }

@@ -223,7 +223,7 @@ impl Brokers {
     ) -> PollReply {
         let nanos = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
         let poll = PollRequest { partition, poller: poller.clone(), wait: nanos, is_forwarded };
-        let request = poll.for_protocol(self.owners().nodes.protocol());
+        let request = BrokerRequest::Poll(poll);
         match self.dispatcher.request(node, &request, wait + POLL_GRACE).await {
             Ok(polled) => polled,
             Err(PeerRequestError::NotSent(_)) => PollReply::Moved,
@@ -325,16 +325,11 @@ impl Brokers {
     /// appears several times.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while the cluster has nodes of earlier releases. `UNAVAILABLE` if a node does not
-    /// answer.
+    /// `UNAVAILABLE` if a node does not answer.
     pub async fn polled_queues(&self, namespace: NamespaceId) -> Result<Vec<PolledQueue>> {
         let peers = &self.owners().nodes;
         if peers.is_alone() {
             return Ok(self.polled_locally(namespace).await);
-        }
-        if peers.protocol() < wire::QUEUE_LISTS {
-            let reason = "some nodes run an earlier release, which cannot list task queues";
-            return Err(Error::FailedPrecondition(reason.into()));
         }
         let view = peers.view();
         let requests = view.nodes().map(|node| async move {

@@ -1,4 +1,4 @@
-//! Golden files of the requests between nodes about task queues, in the form of every release.
+//! Golden files of the requests between nodes about task queues.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ fn golden_broker_request_encoding_is_unchanged() {
     let leaders = ShardLeaders { me: 2, nodes: vec![1, 2, 3, 1] };
     let poll = |poller| PollRequest { partition: partition(), poller, wait, is_forwarded: true };
     let tagged = [&polled, &sticky, &authenticated, &controlled]
-        .map(|poller| poll(poller.clone()).for_protocol(16));
+        .map(|poller| BrokerRequest::Poll(poll(poller.clone())));
     MessageSamples::default().and(tagged).check(env!("CARGO_MANIFEST_DIR"), "broker-polls");
     let messages = [
         PartitionMessage::Want { by: 1, polls: 2 },
@@ -72,7 +72,6 @@ fn golden_broker_request_encoding_is_unchanged() {
     ];
     MessageSamples::default()
         .and([
-            PollRequest { is_forwarded: false, ..poll(poller) }.for_protocol(2),
             BrokerRequest::Offers { offers: vec![offer], is_forwarded: true },
             BrokerRequest::Refresh { shard: ShardId(7) },
             BrokerRequest::Describe { partition: partition() },
@@ -86,14 +85,8 @@ fn golden_broker_request_encoding_is_unchanged() {
         ])
         .and(messages.map(|message| BrokerRequest::ToPartition { to: partition(), message }))
         .and([BrokerRequest::Rerouted { queues: vec![queue()], shard: ShardId(7) }])
-        .and([poll(polled).for_protocol(15)])
-        .and([
-            poll(sticky).for_protocol(15),
-            BrokerRequest::Polled { namespace: queue().namespace },
-        ])
+        .and([BrokerRequest::Polled { namespace: queue().namespace }])
         .and([BrokerRequest::plan(queue(), &Partitioning::beside(&leaders, 2), 9)])
-        .and([poll(authenticated).for_protocol(15)])
-        .and([poll(controlled).for_protocol(15)])
         .check(env!("CARGO_MANIFEST_DIR"), "broker-questions");
 }
 

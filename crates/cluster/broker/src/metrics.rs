@@ -3,10 +3,7 @@
 use std::sync::LazyLock;
 
 use everspan_types::TaskKind;
-use prometheus::{
-    IntCounterVec, IntGauge, IntGaugeVec, register_int_counter_vec, register_int_gauge,
-    register_int_gauge_vec,
-};
+use prometheus::{IntCounterVec, IntGauge, register_int_counter_vec, register_int_gauge};
 
 /// Tasks handed to workers.
 pub(crate) static TASKS_STARTED: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
@@ -30,12 +27,6 @@ pub(crate) static POLLS_EMPTY: LazyLock<Option<IntCounterVec>> = LazyLock::new(|
 pub(crate) static POLLS_LENT: LazyLock<Option<IntCounterVec>> = LazyLock::new(|| {
     let help = "Polls forwarded to another partition of their task queue, where tasks waited";
     register_int_counter_vec!("everspan_polls_lent_total", help, &["kind"]).ok()
-});
-
-/// Waiting tasks by queue, without sticky queues. Empty once all nodes speak [`everspan_types::wire::QUEUE_REPORTS`].
-pub(crate) static BACKLOG: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
-    let help = "Tasks waiting for a worker, by queue";
-    register_int_gauge_vec!("everspan_task_backlog", help, &["namespace_id", "queue", "kind"]).ok()
 });
 
 /// Queues in memory.

@@ -12,7 +12,7 @@ use std::{
 };
 
 use everspan_peers::{Nodes, View};
-use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time, wire};
+use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, TaskKind, Time};
 
 use crate::{
     broker::message::{Broadcast, Input},
@@ -113,12 +113,10 @@ impl<N: Nodes> Owners<N> {
         owner.filter(|owner| *owner != self.nodes.me())
     }
 
-    /// The shard leaders by which partitions are placed. None on a single node, and in a `protocol` of
-    /// earlier releases.
+    /// The shard leaders by which partitions are placed. None on a single node.
     #[must_use]
-    pub fn leaders(&self, protocol: u8, nodes: Vec<u64>) -> Option<ShardLeaders> {
-        let is_possible = !self.nodes.is_alone() && protocol >= wire::PARTITION_LAYOUTS;
-        is_possible.then(|| ShardLeaders { me: self.nodes.me(), nodes })
+    pub fn leaders(&self, nodes: Vec<u64>) -> Option<ShardLeaders> {
+        (!self.nodes.is_alone()).then(|| ShardLeaders { me: self.nodes.me(), nodes })
     }
 
     /// The partition that a task goes to.
@@ -241,13 +239,6 @@ impl<N: Nodes> Owners<N> {
                 let poller = Poller { is_remote: true, ..poller };
                 return IncomingRequest::Poll { owner, partition, poller, wait };
             }
-            BrokerRequest::LegacyPoll(_)
-            | BrokerRequest::LegacyPollBy(_)
-            | BrokerRequest::LegacyPollSticky(_)
-            | BrokerRequest::LegacyPollAs(_)
-            | BrokerRequest::LegacyPollControlled(_) => {
-                return self.receive(now, request.upgrade_legacy_poll());
-            }
             BrokerRequest::Describe { partition } => return IncomingRequest::Describe(partition),
             BrokerRequest::Polled { namespace } => return IncomingRequest::Polled(namespace),
             BrokerRequest::Offers { offers, is_forwarded } => {
@@ -355,13 +346,6 @@ mod tests {
         assert_eq!([1, 2, 3, 4].map(|shard| node(&owners, shard)), [1, 2, 3, 1]);
         let without = Owners { nodes: FixedNodes(vec![1, first]), ..owners };
         assert!((1..=4).all(|shard| [1, first].contains(&node(&without, shard))));
-    }
-
-    #[test]
-    fn partition_layouts_are_not_used_with_an_older_protocol() {
-        let owners = Owners::new(FixedNodes(vec![1, 2, 3]));
-        assert!(owners.leaders(wire::PARTITION_LAYOUTS - 1, vec![1, 2]).is_none());
-        assert!(owners.leaders(wire::PARTITION_LAYOUTS, vec![1, 2]).is_some());
     }
 
     #[test]

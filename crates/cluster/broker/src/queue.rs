@@ -498,12 +498,6 @@ impl Queue {
     pub fn in_memory(&self) -> usize {
         self.waiting.count()
     }
-
-    /// True if shards may hold more tasks than are in memory.
-    #[must_use]
-    pub fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
-    }
 }
 
 fn empty(polls: Vec<u64>) -> Vec<QueueAction> {

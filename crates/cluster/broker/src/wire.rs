@@ -1,8 +1,6 @@
 //! Requests between nodes about task queues. Each variant documents its response.
 
-mod legacy;
-
-use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, StartedTask};
+use everspan_types::{NamespaceId, Offer, Poller, QueueKey, ShardId, StartedTask, wire::Retired};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -14,8 +12,7 @@ use crate::{
 /// different nodes. So a node that does not own the queue forwards a poll or a task, but only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum BrokerRequest {
-    /// The variants with this prefix only keep the numbers of released encodings: see [`legacy`].
-    LegacyPoll(legacy::PlainPoll),
+    Retired1(Retired),
     /// Offers tasks. The answer is empty, as for all variants below that name none.
     Offers {
         offers: Vec<Offer>,
@@ -55,29 +52,28 @@ pub enum BrokerRequest {
         to: PartitionKey,
         message: PartitionMessage,
     },
-    /// A shard's tasks now go to other worker versions. Since [`everspan_types::wire::VERSIONS`].
+    /// A shard's tasks now go to other worker versions.
     Rerouted {
         /// The queues of the tasks, by their plain names.
         queues: Vec<QueueKey>,
         shard: ShardId,
     },
-    LegacyPollBy(legacy::PollWithSdk),
-    LegacyPollSticky(legacy::PlainPoll),
-    /// Requests the queues of a namespace that workers poll, or that had tasks recently. The answer is a list
-    /// of [`crate::PolledQueue`]. Since [`everspan_types::wire::QUEUE_LISTS`].
+    Retired2(Retired),
+    Retired3(Retired),
+    /// Requests the queues of a namespace that workers poll, or that had tasks recently. The answer is a list of
+    /// [`crate::PolledQueue`].
     Polled {
         namespace: NamespaceId,
     },
-    /// Like `Plan`, with the shards and the node of each partition. Since
-    /// [`everspan_types::wire::PARTITION_LAYOUTS`].
+    /// Like `Plan`, with the shards and the node of each partition.
     PlanWith {
         queue: QueueKey,
         layout: PartitionLayout,
         version: u64,
     },
-    LegacyPollAs(legacy::AuthenticatedPoll),
-    LegacyPollControlled(legacy::ControlledPoll),
-    /// The answer is [`PollReply`]. Create it with [`PollRequest::for_protocol`].
+    Retired4(Retired),
+    Retired5(Retired),
+    /// The answer is [`PollReply`].
     Poll(PollRequest),
 }
 

@@ -43,8 +43,12 @@ fn golden_rate_limit_request_encoding_is_unchanged() {
     use crate::{ConcurrencyAction, ConcurrencyChange};
     let request = |scope, rate, keeps_newest| {
         let overrides = vec![("a".into(), None)];
-        let action =
-            ConcurrencyAction::of(Some(PermitCount::AtMost(3)), overrides, rate, keeps_newest);
+        let action = ConcurrencyAction::Configure {
+            permits: Some(PermitCount::AtMost(3)),
+            overrides,
+            rate,
+            keeps_newest,
+        };
         let change = Box::new(ConcurrencyChange::new(Time::from_millis(9), scope, action));
         MetaPeerRequest::Change(Change::ChangeConcurrency(NamespaceId(Uuid::from_u128(1)), change))
     };
@@ -64,7 +68,7 @@ fn golden_rate_limit_request_encoding_is_unchanged() {
             ),
             request(ConcurrencyScope::Workflows { workflow_type: name() }, None, Some(true)),
         ])
-        .and([ConcurrencyAction::from(crate::LimitSettings {
+        .and([ConcurrencyAction::Change(crate::LimitSettings {
             rates: Some("500/1m + 100000/1d".parse().unwrap()),
             rate_overrides: vec![("gold".into(), Some(Some(rate).into())), ("old".into(), None)],
             ..Default::default()

@@ -145,7 +145,7 @@ impl MetaGroup {
     fn publish(&self, snapshot: Arc<Snapshot>, applied: u64) {
         if !self.peers.is_alone() {
             self.peers.raise_protocol(snapshot.protocol);
-            if snapshot.protocol >= wire::INCARNATIONS {
+            if snapshot.protocol >= wire::PROTOCOL_OLDEST {
                 self.log.set_incarnations(snapshot.returned_ids());
             }
         }

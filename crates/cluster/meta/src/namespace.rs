@@ -31,8 +31,7 @@ pub enum NamespaceLifecycle {
     Deprecated,
     /// The namespace no longer exists for callers. The server deletes its data in the background.
     Deleted,
-    /// The namespace rejects calls, and its executions are suspended. All data is kept for a restore. Since
-    /// [`everspan_types::wire::SOFT_DELETIONS`].
+    /// The namespace rejects calls, and its executions are suspended. All data is kept for a restore.
     SoftDeleted,
 }
 

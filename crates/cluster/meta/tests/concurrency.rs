@@ -165,7 +165,11 @@ fn golden_concurrency_limit_encoding_is_unchanged() {
 }
 
 fn configure_action(rate: Option<StartRate>, keeps_newest: bool) -> ConcurrencyAction {
-    ConcurrencyAction::of(None, Vec::new(), Some(rate), Some(keeps_newest))
+    ConcurrencyAction::Change(everspan_meta::LimitSettings {
+        rates: Some(rate.into()),
+        keeps_newest: Some(keeps_newest),
+        ..Default::default()
+    })
 }
 
 #[test]
@@ -186,7 +190,7 @@ fn golden_limit_with_several_rates_encoding_is_unchanged() {
         rate_overrides: vec![("gold".into(), Some("2000/1m".parse().unwrap()))],
         ..Default::default()
     };
-    stored.change(by_customer(), settings.into()).unwrap();
+    stored.change(by_customer(), ConcurrencyAction::Change(settings)).unwrap();
     check_golden(&stored, "meta-several-rates");
 }
 

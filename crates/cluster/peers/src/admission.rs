@@ -1,6 +1,6 @@
 //! Decides which nodes may call this one.
 
-use everspan_base::wire::PROTOCOL_OLDEST;
+use everspan_base::wire::{PREVIOUS_RELEASE, PROTOCOL_OLDEST};
 use tonic::metadata::MetadataMap;
 
 use crate::{
@@ -22,23 +22,42 @@ impl Introduction {
     }
 }
 
+fn outdated(node: u64, speaks: u32) -> String {
+    format!(
+        "node {node} speaks protocol {speaks} at most, but releases after {PREVIOUS_RELEASE} need {PROTOCOL_OLDEST}. \
+         First upgrade all nodes to {PREVIOUS_RELEASE}, without cluster.protocol_max. Or stop all nodes, and start \
+         them with the new release"
+    )
+}
+
 impl Peers {
-    /// Checks that both sides understand each other. A new node speaks its oldest protocol until it knows what
-    /// the others speak.
-    fn check_protocol(&self, caller: &Introduction) -> Result<(), String> {
-        let now = caller.protocol;
-        if now == 0 {
-            return Err("the calling node sent no protocol version".into());
+    /// Says which running node is too old for this one, and what to do about it. None once the cluster is known to use
+    /// a protocol of this release, because that node is then the one that is refused.
+    #[must_use]
+    pub fn outdated_peer(&self) -> Option<String> {
+        if self.protocol() >= PROTOCOL_OLDEST {
+            return None;
         }
-        let speaks = if caller.speaks == 0 { now } else { caller.speaks };
+        let mut statuses = self.statuses().into_iter();
+        let (node, status) = statuses.find(|(_, status)| status.speaks < PROTOCOL_OLDEST)?;
+        Some(outdated(node, status.speaks.into()))
+    }
+
+    /// Checks that both sides understand each other. A starting node announces an older protocol than its cluster uses, so
+    /// only its newest one can be too old.
+    fn check_protocol(&self, caller: &Introduction) -> Result<(), String> {
+        let Introduction { node, protocol: now, speaks, .. } = *caller;
         let (own, own_newest) = (u32::from(self.protocol()), u32::from(self.speaks()));
+        if speaks < PROTOCOL_OLDEST.into() {
+            return Err(outdated(node, speaks));
+        }
         if speaks < own {
             return Err(format!(
                 "all nodes of the cluster speak protocol {own}, but the calling node at most {speaks}: it needs \
-                 a newer release, or a higher cluster.protocol_max"
+             a newer release, or a higher cluster.protocol_max"
             ));
         }
-        if now > own_newest || now < PROTOCOL_OLDEST.into() && !caller.founded.is_empty() {
+        if now > own_newest {
             return Err(format!(
                 "the calling node speaks protocol {now}, but this node only {PROTOCOL_OLDEST} to {own_newest}"
             ));
@@ -95,23 +114,26 @@ mod tests {
         let outcome = |protocol: u8, speaks: u8, cluster: &str| {
             let mut head = MetadataMap::new();
             head.insert(PROTOCOL_HEADER, u64::from(protocol).into());
-            if speaks > 0 {
-                head.insert(SPEAKS, u64::from(speaks).into());
-            }
+            head.insert(SPEAKS, u64::from(speaks).into());
             head.insert(CLUSTER, cluster.parse().unwrap());
             head.insert(NODE, "7".parse().unwrap());
             let caller = Introduction::of(&head);
             Peers::alone().check_stranger(&caller).map(|()| caller.node)
         };
         // A node without others speaks the newest protocol.
-        assert_eq!(outcome(PROTOCOL, 0, ""), Ok(7));
-        assert_eq!(outcome(PROTOCOL_OLDEST, PROTOCOL, ""), Ok(7), "it has yet to hear");
+        assert_eq!(outcome(PROTOCOL, PROTOCOL, ""), Ok(7));
+        assert_eq!(outcome(2, PROTOCOL, ""), Ok(7), "it has yet to hear");
         assert_eq!(outcome(PROTOCOL, PROTOCOL + 1, ""), Ok(7), "it is newer, and knows ours");
-        let newer = outcome(PROTOCOL + 1, 0, "").unwrap_err();
+        let newer = outcome(PROTOCOL + 1, PROTOCOL + 1, "").unwrap_err();
         assert!(newer.contains(&format!("speaks protocol {}", PROTOCOL + 1)), "{newer}");
         let older = outcome(PROTOCOL_OLDEST, PROTOCOL - 1, "").unwrap_err();
         assert!(older.contains("needs a newer release"), "{older}");
-        let other = outcome(PROTOCOL, 0, "elsewhere").unwrap_err();
+        let outdated = outcome(2, PROTOCOL_OLDEST - 1, "").unwrap_err();
+        assert!(
+            outdated.contains("nodes to 0.8.0") && outdated.contains("stop all nodes"),
+            "{outdated}"
+        );
+        let other = outcome(PROTOCOL, PROTOCOL, "elsewhere").unwrap_err();
         assert!(other.contains("the calling node to elsewhere"), "{other}");
     }
 }

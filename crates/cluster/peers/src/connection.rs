@@ -13,8 +13,7 @@
 //! ```
 //!
 //! Each message has a four-byte, big-endian length prefix. These connections share their port with HTTP/2, whose
-//! clients send another first byte. An earlier release ends the connection, and the dialing node then uses gRPC
-//! streams.
+//! clients send another first byte.
 
 use std::{
     io::{self, ErrorKind},
@@ -55,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> PeerConnection<S> {
     /// Exchanges greetings.
     ///
     /// # Errors
-    /// If the other end does not support raw connections, or the connection ended.
+    /// If the other end is no Everspan node, or the connection ended.
     pub(crate) async fn greet(mut stream: S) -> io::Result<Self> {
         stream.write_all(GREETING).await?;
         stream.flush().await?;

@@ -7,12 +7,12 @@ use everspan_listen::HANDSHAKE_MAX;
 use futures::{
     Stream, StreamExt,
     future::BoxFuture,
-    stream::{self, BoxStream},
+    stream::{self},
 };
 use prost::Message;
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
 
 use crate::{
     ResponseError,
@@ -215,18 +215,6 @@ impl peers_server::Peers for Handler {
         Ok(Response::new(Hello { is_stranger, ..self.peers.hello_in_reply(node) }))
     }
 
-    async fn log(
-        &self,
-        request: Request<Streaming<Envelope>>,
-    ) -> Result<Response<Envelope>, Status> {
-        self.admit(&request, Peers::check_member).await?;
-        let mut stream = request.into_inner();
-        while let Some(envelope) = stream.message().await? {
-            self.service.log(envelope.body);
-        }
-        Ok(Response::new(Envelope::default()))
-    }
-
     async fn ask(&self, request: Request<Envelope>) -> Result<Response<Envelope>, Status> {
         // A new node asks the metadata Raft group to join. All other requests come on a stream.
         self.admit(&request, Peers::check_stranger).await?;
@@ -238,23 +226,5 @@ impl peers_server::Peers for Handler {
             Ok(body) => Ok(Response::new(Envelope { topic, body })),
             Err(reason) => Err(Status::failed_precondition(reason.to_string())),
         }
-    }
-
-    type ConverseStream = BoxStream<'static, Result<Frames, Status>>;
-
-    async fn converse(
-        &self,
-        request: Request<Streaming<Frames>>,
-    ) -> Result<Response<Self::ConverseStream>, Status> {
-        let node = self.admit(&request, Peers::check_member).await?;
-        let (mut conversation, answers) = self.conversation(node);
-        let mut requests = request.into_inner();
-        // The task ends with the connection, and with it all open answers.
-        tokio::spawn(async move {
-            while let Ok(Some(frames)) = requests.message().await
-                && conversation.take(frames).is_ok()
-            {}
-        });
-        Ok(Response::new(answers.map(Ok).boxed()))
     }
 }

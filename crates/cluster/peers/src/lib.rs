@@ -18,8 +18,8 @@
 //!
 //! Each node has two long-lived streams to each other node. One carries the log, which must not wait behind large
 //! responses. The other carries requests to shards and brokers and their responses, in any order. Each stream has its
-//! own connection, which runs on the thread that uses it ([`ConnectionRuntimes`]). To a node of an earlier release, it
-//! is a gRPC stream. Heartbeats and the rare requests for the metadata Raft group are gRPC calls.
+//! own connection, which runs on the thread that uses it ([`ConnectionRuntimes`]).
+//! Heartbeats and the rare requests for the metadata Raft group are gRPC calls.
 //!
 //! An idle node's traffic does not grow with the cluster. It sends frequent heartbeats to two nodes only
 //! (`view/rest.rs`). Its unused connections to the others close, and open again when a message needs them.

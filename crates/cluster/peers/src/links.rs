@@ -14,10 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_base::{
-    Time,
-    wire::{PEER_CONNECTIONS, PROTOCOL, PROTOCOL_OLDEST},
-};
+use everspan_base::{Time, wire::PROTOCOL};
 use everspan_listen::Tls;
 use everspan_memory::budget;
 use parking_lot::{Mutex, RwLock};
@@ -27,7 +24,7 @@ use tokio::{
     task::AbortHandle,
 };
 use tonic::{
-    Request, Status,
+    Request,
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
 };
@@ -58,6 +55,9 @@ mod streams;
 
 use streams::{LogQueue, StreamDialer};
 
+/// What a node announces until it knows its cluster's protocol. Other nodes adopt a higher number, and would then refuse
+/// any member that lacks it. The previous release refuses a lower one.
+const PROTOCOL_UNKNOWN: u8 = 2;
 /// Most queued bytes of log messages to one node, and a 32nd of the budget of memory at most. More are dropped, and
 /// Raft sends them again.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -321,7 +321,7 @@ impl Peers {
             is_old,
             is_isolated: AtomicBool::new(false),
             speaks,
-            protocol: AtomicU8::new(PROTOCOL_OLDEST),
+            protocol: AtomicU8::new(PROTOCOL_UNKNOWN),
             watch: Mutex::new(PeerTable::new(me, [])),
             view: watch::Sender::default(),
             wakes: watch::Sender::default(),
@@ -526,11 +526,6 @@ impl Peers {
         });
     }
 
-    /// False if this node acts like a release without raw connections.
-    pub(crate) fn has_connections(&self) -> bool {
-        self.speaks() >= PEER_CONNECTIONS
-    }
-
     fn introduction(&self) -> Introduction {
         Introduction {
             node: self.me(),
@@ -579,15 +574,4 @@ impl Peers {
     pub fn is_reachable(&self, node: u64) -> bool {
         self.inner.watch.lock().is_reachable(now(), node)
     }
-}
-
-/// The innermost cause of a transport error, whose own message is vague.
-fn cause(status: &Status) -> String {
-    let mut text = status.message().to_owned();
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        text = error.to_string();
-        source = error.source();
-    }
-    text
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 pub(crate) const CLUSTER: &str = "everspan-cluster";
 /// Header with the protocol that a call speaks.
 pub(crate) const PROTOCOL_HEADER: &str = "everspan-protocol";
-/// Header with the newest protocol that the calling node may speak, if it may speak several.
+/// Header with the newest protocol that the calling node may speak.
 pub(crate) const SPEAKS: &str = "everspan-speaks";
 /// Header with the cluster's ID, if the calling node knows it.
 pub(crate) const FOUNDED: &str = "everspan-founded";
@@ -27,11 +27,11 @@ pub enum Topic {
     Meta,
     /// The part that serves clients.
     Frontend,
-    /// Drills, in which nodes fail on purpose. Earlier releases refuse this topic.
+    /// Drills, in which nodes fail on purpose.
     Drills,
-    /// Sign-ins to the web UI. Earlier releases refuse this topic.
+    /// Sign-ins to the web UI.
     WebUi,
-    /// The continuous backup. Earlier releases refuse this topic.
+    /// The continuous backup.
     Backup,
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Introduction {
     /// The protocol that it speaks now.
     #[prost(uint32, tag = "4")]
     pub(crate) protocol: u32,
-    /// The newest protocol that it may speak; 0 from a release that spoke only one.
+    /// The newest protocol that it may speak.
     #[prost(uint32, tag = "5")]
     pub(crate) speaks: u32,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Opening {
     pub(crate) by: Introduction,
     #[prost(enumeration = "ConnectionKind", tag = "2")]
     pub(crate) kind: i32,
-    /// If not 0, the connection only relays a connection to this node. Since [`everspan_base::wire::RELAYS`].
+    /// If not 0, the connection only relays a connection to this node.
     #[prost(uint64, tag = "3")]
     pub(crate) relay_to: u64,
 }
@@ -141,7 +141,7 @@ pub(crate) struct Hello {
     /// The protocol that it speaks now.
     #[prost(uint32, tag = "9")]
     pub(crate) protocol: u32,
-    /// The newest protocol that it may speak; 0 from a release that spoke only one.
+    /// The newest protocol that it may speak.
     #[prost(uint32, tag = "10")]
     pub(crate) speaks: u32,
     /// True if clients on other machines can reach it without credentials.
@@ -150,7 +150,7 @@ pub(crate) struct Hello {
     /// True if it allows fault injection.
     #[prost(bool, tag = "12")]
     pub(crate) is_breakable: bool,
-    /// Missing from earlier releases, and while a node starts.
+    /// Missing while a node starts.
     #[prost(message, optional, tag = "13")]
     pub(crate) usage: Option<NodeUsage>,
     #[prost(enumeration = "StopStage", tag = "14")]
@@ -158,16 +158,15 @@ pub(crate) struct Hello {
     /// In an answer: true if the requesting node is missing from the view of the answering one.
     #[prost(bool, tag = "15")]
     pub(crate) misses_caller: bool,
-    /// In a request: nodes that the sender watches, and that are late. Earlier releases ignore it.
+    /// In a request: nodes that the sender watches, and that are late.
     #[prost(uint64, repeated, tag = "20")]
     pub(crate) late: Vec<u64>,
-    /// Since [`everspan_base::wire::SLOW_NODES`].
     #[prost(message, optional, tag = "30")]
     pub(crate) health: Option<Health>,
     /// Nodes that it reaches only through a relay.
     #[prost(uint64, repeated, tag = "31")]
     pub(crate) relayed: Vec<u64>,
-    /// A random ID of its process. Earlier releases ignore this field and the next two.
+    /// A random ID of its process.
     #[prost(fixed64, optional, tag = "32")]
     pub(crate) process: Option<u64>,
     /// In an answer: the process that answers at the address of the requesting node.
@@ -176,10 +175,10 @@ pub(crate) struct Hello {
     /// In an answer: for how many milliseconds each unreachable node has been silent.
     #[prost(btree_map = "uint64, uint64", tag = "34")]
     pub(crate) silences_ms: BTreeMap<u64, u64>,
-    /// The bits of [`NodeProblems`]. Earlier releases ignore it.
+    /// The bits of [`NodeProblems`].
     #[prost(uint32, tag = "35")]
     pub(crate) problems: u32,
-    /// In an answer. Earlier releases ignore it.
+    /// In an answer.
     #[prost(message, optional, tag = "36")]
     pub(crate) setup: Option<NodeSetup>,
 }
@@ -247,7 +246,7 @@ impl NodeProblems {
     }
 }
 
-/// The `cause` of a node that gives up its work because of a [`NodeProblem`]. Release 0.5 reads it as a slow disk.
+/// The `cause` of a node that gives up its work because of a [`NodeProblem`].
 const OTHER_CAUSE: i32 = 3;
 
 /// How fast a node finds itself.
@@ -309,7 +308,7 @@ impl SlowCause {
     }
 }
 
-/// A node's stage of shutdown. Earlier releases always report that they stay.
+/// A node's stage of shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum StopStage {
@@ -332,7 +331,7 @@ pub struct NodeUsage {
     /// Use of the available processors, in percent.
     #[prost(uint32, tag = "3")]
     pub processor_percent: u32,
-    /// Absent in earlier releases.
+    /// Where its memory is.
     #[prost(message, optional, tag = "10")]
     pub memory: Option<MemoryUsage>,
 }

@@ -63,7 +63,7 @@ impl PeerListener {
         }
         let incoming =
             tls::establish_incoming(accepted, peers_tls, cuts).try_filter_map(move |stream| {
-                if stream.ahead() != Some(GREETING[0]) || !handler.peers.has_connections() {
+                if stream.ahead() != Some(GREETING[0]) {
                     return ready(Ok(Some(stream)));
                 }
                 let connection = handler.clone().serve_peer_connection(stream);

@@ -126,15 +126,15 @@ pub struct PeerStatus {
     pub is_open: bool,
     /// True if it allows fault injection.
     pub is_breakable: bool,
-    /// Missing if the node runs an earlier release, or has just started.
+    /// Missing if the node has just started.
     pub usage: Option<NodeUsage>,
     /// Missing like the usage.
     pub health: Option<Health>,
     /// Nodes that it reaches only through a relay.
     pub relayed: Vec<u64>,
-    /// A random ID of its process; missing in earlier releases.
+    /// A random ID of its process.
     pub process: Option<u64>,
-    /// False if another process answers it under this node's number. Missing if none does, and in earlier releases.
+    /// False if another process answers it under this node's number. Missing if none does.
     pub reaches_this_process: Option<bool>,
     /// Missing like the usage.
     pub setup: Option<crate::messages::NodeSetup>,

@@ -1,4 +1,4 @@
-//! Two nodes on real sockets, with and without raw connections.
+//! Two nodes on real sockets.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use everspan_base::wire::PEER_CONNECTIONS;
+use everspan_base::wire::{PROTOCOL, PROTOCOL_OLDEST};
 use everspan_peers::{
     ConnectionRuntimes, PeerListener, PeerOptions, PeerRequestError, Peers, RawResponse, Service,
     Topic,
@@ -123,28 +123,23 @@ async fn exchange(from: &Peers, to: &mut TestNode) {
 }
 
 #[tokio::test]
-async fn nodes_use_raw_connections_only_if_both_support_them() {
-    for (near, far) in [
-        (PEER_CONNECTIONS, PEER_CONNECTIONS),
-        (PEER_CONNECTIONS, PEER_CONNECTIONS - 1),
-        (PEER_CONNECTIONS - 1, PEER_CONNECTIONS),
-    ] {
-        let (mut one, mut two) = (node(1, near).await, node(2, far).await);
-        let (address, connections) = relay(two.listener.address()).await;
-        two.peers.know(1, &one.listener.address().to_string()).unwrap();
-        one.peers.know(2, &address).unwrap();
-        timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
-        timeout(TEST_TIMEOUT, exchange(&two.peers, &mut one)).await.unwrap();
-        assert_eq!(connections.load(Relaxed) >= 2, near == far, "protocols {near} and {far}");
-    }
+async fn nodes_exchange_requests_and_log_messages_on_raw_connections() {
+    let (mut one, mut two) = (node(1, PROTOCOL).await, node(2, PROTOCOL_OLDEST).await);
+    let (address, connections) = relay(two.listener.address()).await;
+    two.peers.know(1, &one.listener.address().to_string()).unwrap();
+    one.peers.know(2, &address).unwrap();
+    timeout(TEST_TIMEOUT, exchange(&one.peers, &mut two)).await.unwrap();
+    timeout(TEST_TIMEOUT, exchange(&two.peers, &mut one)).await.unwrap();
+    assert!(connections.load(Relaxed) >= 2);
+    assert!(two.peers.protocol() < PROTOCOL_OLDEST, "only the metadata raises the protocol");
 }
 
 #[tokio::test]
 async fn raw_connection_opens_only_for_a_cluster_member() {
-    let (one, mut two) = (node(1, PEER_CONNECTIONS).await, node(2, PEER_CONNECTIONS).await);
+    let (one, mut two) = (node(1, PROTOCOL).await, node(2, PROTOCOL).await);
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
-    // Node 1 of the cluster `test`, which speaks protocol 8, asks for a connection for the log.
-    let opening = b"\0\0\0\x0e\x0a\x0c\x08\x01\x12\x04test\x20\x08\x28\x08";
+    // Node 1 of the cluster `test`, which speaks protocol 17, asks for a connection for the log.
+    let opening = b"\0\0\0\x0e\x0a\x0c\x08\x01\x12\x04test\x20\x11\x28\x11";
     let mut connection = TcpStream::connect(two.listener.address()).await.unwrap();
     connection
         .write_all(&[b"everspan line 1\n", &opening[..], b"\0\0\0\x05batch"].concat())
@@ -162,7 +157,7 @@ async fn raw_connection_opens_only_for_a_cluster_member() {
 #[tokio::test]
 async fn bulk_request_timeout_grows_until_the_response_arrives() {
     for topic in [Topic::Shards, Topic::Meta] {
-        let (one, mut two) = (node(1, PEER_CONNECTIONS).await, node(2, PEER_CONNECTIONS).await);
+        let (one, mut two) = (node(1, PROTOCOL).await, node(2, PROTOCOL).await);
         let (address, connections) = relay(two.listener.address()).await;
         two.peers.know(1, &one.listener.address().to_string()).unwrap();
         one.peers.know(2, &address).unwrap();
@@ -202,7 +197,7 @@ async fn block(runtime: &Handle) -> std::sync::mpsc::Sender<()> {
 async fn log_messages_are_delivered_while_other_threads_are_blocked() {
     let [links, log, requests] = [(); 3].map(|()| thread());
     let runtimes = ConnectionRuntimes { log: log.0.clone(), requests: requests.0.clone() };
-    let start = |me| links.0.spawn(node_on(me, PEER_CONNECTIONS, Some(runtimes.clone())));
+    let start = |me| links.0.spawn(node_on(me, PROTOCOL, Some(runtimes.clone())));
     let (one, mut two) = (start(1).await.unwrap(), start(2).await.unwrap());
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &two.listener.address().to_string()).unwrap();
@@ -219,8 +214,7 @@ async fn blocked_log_thread_does_not_block_requests_and_receives_messages_later(
     let (log, _alive) = thread();
     let held = block(&log).await;
     let runtimes = ConnectionRuntimes { log, requests: Handle::current() };
-    let (one, mut two) =
-        (node(1, PEER_CONNECTIONS).await, node_on(2, PEER_CONNECTIONS, Some(runtimes)).await);
+    let (one, mut two) = (node(1, PROTOCOL).await, node_on(2, PROTOCOL, Some(runtimes)).await);
     let (address, connections) = relay(two.listener.address()).await;
     two.peers.know(1, &one.listener.address().to_string()).unwrap();
     one.peers.know(2, &address).unwrap();

@@ -155,7 +155,6 @@ impl Placement {
             snapshot: &snapshot,
             view: &view,
             speaks: speaks.chain([(self.peers.me(), self.peers.speaks())]).collect(),
-            protocol: self.peers.protocol(),
             desired: self.desired_replicas(),
             initial_members: &self.initial_members,
             replicas: self.replicas,

@@ -7,7 +7,7 @@ use std::{
 
 use everspan_clock::now;
 use everspan_meta::MemberState;
-use everspan_types::{Error, Result, ShardId, SlotMap, SlotMove, wire::RENEWALS};
+use everspan_types::{Error, Result, ShardId, SlotMap, SlotMove};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -179,10 +179,6 @@ impl Placement {
     pub async fn renew(&self, shard: ShardId, lost: BTreeSet<u64>) -> Result<()> {
         // Read this first: if another operator is faster, the metadata Raft group refuses this change.
         let before = self.routes.desired_nodes(shard);
-        if self.peers.protocol() < RENEWALS {
-            let what = "some nodes run a release without this command";
-            return Err(Error::FailedPrecondition(what.into()));
-        }
         let statuses = self.statuses().await;
         let orphaned = OrphanedShard {
             shard,

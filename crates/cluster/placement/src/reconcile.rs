@@ -8,10 +8,7 @@ use std::{
 use everspan_meta::{Copysets, MemberState, Snapshot};
 use everspan_peers::View;
 use everspan_shard::ReplicaStatus;
-use everspan_types::{
-    ShardId, SlotMove,
-    wire::{LOST_NODES, PROTOCOL_OLDEST, SHARD_SIZES},
-};
+use everspan_types::{ShardId, SlotMove, wire::PROTOCOL_OLDEST};
 
 use crate::{
     copysets::{assign_copysets, copysets},
@@ -36,8 +33,6 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) view: &'a View,
     /// The newest protocol of each node, as far as it is known.
     pub(crate) speaks: BTreeMap<u64, u8>,
-    /// The protocol between the nodes.
-    pub(crate) protocol: u8,
     /// The nodes that should have each shard's replicas.
     pub(crate) desired: BTreeMap<ShardId, Vec<u64>>,
     pub(crate) initial_members: &'a [u64],
@@ -97,11 +92,7 @@ impl DriverMemory {
         }
         let mut nodes = self.node_facts(now, cluster);
         let before = &cluster.snapshot.copysets;
-        // Nodes of earlier releases could not read the copysets, and their drivers would scatter the replicas again.
-        let after = match cluster.snapshot.protocol >= SHARD_SIZES {
-            true => copysets(before, &nodes, &shards, cluster.replicas),
-            false => Copysets::new(),
-        };
+        let after = copysets(before, &nodes, &shards, cluster.replicas);
         assign_copysets(&mut nodes, &after);
         self.tried.retain(|_, at| now.saturating_duration_since(*at) < TRANSFER_RETRY_DELAY);
         let actions =
@@ -113,10 +104,8 @@ impl DriverMemory {
             true => moved_slots(&cluster.snapshot.moves, &leaders),
             false => Vec::new(),
         };
-        if cluster.protocol >= LOST_NODES {
-            updates.extend(lost_nodes(cluster, &nodes));
-            updates.extend(settled_shards(cluster, &shards));
-        }
+        updates.extend(lost_nodes(cluster, &nodes));
+        updates.extend(settled_shards(cluster, &shards));
         updates.extend(newer_protocol(cluster, &nodes));
         if after != *before {
             updates.push(MetaUpdate::Copysets { before: before.clone(), after });
@@ -289,7 +278,6 @@ mod tests {
         snapshot: Snapshot,
         there: View,
         speaks: BTreeMap<u64, u8>,
-        protocol: u8,
     }
 
     fn status(shard: u32) -> ReplicaStatus {
@@ -318,7 +306,6 @@ mod tests {
                 snapshot: Snapshot::default(),
                 there: View::of(there.iter().copied()),
                 speaks: there.iter().map(|node| (*node, PROTOCOL_OLDEST)).collect(),
-                protocol: LOST_NODES,
             }
         }
 
@@ -330,7 +317,6 @@ mod tests {
                     snapshot: &self.snapshot,
                     view: &self.there,
                     speaks: self.speaks.clone(),
-                    protocol: self.protocol,
                     desired: [1, 2].map(|id| (ShardId(id), vec![1, 2, 3])).into(),
                     initial_members: &[1, 2, 3],
                     replicas: 3,
@@ -354,11 +340,6 @@ mod tests {
         assert_eq!(scene.decide(&mut DriverMemory::default(), at(602)).updates, []);
         let back = Scene { snapshot: scene.snapshot, ..Scene::new(&[1, 2, 3]) };
         assert_eq!(back.decide(&mut memory, at(603)).updates, [MetaUpdate::Lost(BTreeSet::new())]);
-        // Nodes of an older release could not read the update.
-        let older = Scene { protocol: LOST_NODES - 1, ..Scene::new(&[1, 2]) };
-        let mut memory = DriverMemory::default();
-        older.decide(&mut memory, at(0));
-        assert_eq!(older.decide(&mut memory, at(600)).updates, []);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use everspan_meta::{
     AutomaticSplit, ChosenCount, MemberState, Resize, SizeHold, Sizing, Snapshot, SplitReason,
 };
 use everspan_shard::NodeSizes;
-use everspan_types::{ShardId, SlotMap, SlotMove, Time, wire::SHARD_SIZES};
+use everspan_types::{ShardId, SlotMap, SlotMove, Time};
 
 use crate::orders;
 
@@ -72,7 +72,7 @@ pub enum SplitBlocker {
 impl fmt::Display for SplitBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Upgrade => write!(f, "not all nodes run the same release and protocol yet"),
+            Self::Upgrade => write!(f, "not all nodes run the same release yet"),
             Self::Absent(node) => write!(f, "node {node} does not respond"),
             Self::Restore => write!(f, "a restore is not complete"),
             Self::Backup => write!(f, "a backup is running"),
@@ -166,7 +166,7 @@ impl SizingView<'_> {
     fn measure(&self) -> Result<Measurement, SplitBlocker> {
         let Self { snapshot, sizes, .. } = self;
         let releases: BTreeSet<&str> = sizes.values().map(|node| node.release.as_str()).collect();
-        if snapshot.protocol < SHARD_SIZES || releases.len() > 1 {
+        if releases.len() > 1 {
             return Err(SplitBlocker::Upgrade);
         }
         let (mut nodes, mut cores) = (0, 0_u32);

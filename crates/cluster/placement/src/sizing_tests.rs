@@ -23,8 +23,7 @@ struct SizedCluster {
 
 impl SizedCluster {
     fn new(nodes: u64, cores: u32, founded: u32) -> Self {
-        let mut meta = Meta::default();
-        meta.raise_protocol(SHARD_SIZES);
+        let meta = Meta::default();
         let node = NodeSizes { cores, disk_free_bytes: Some(u64::MAX), ..NodeSizes::default() };
         let policy = SplitPolicy {
             is_on: true,
@@ -207,7 +206,6 @@ fn no_split_during_upgrade_outage_backup_moves_or_low_disk() {
         blocker
     };
     assert_eq!(blocker(&|c| c.policy.is_on = false), None);
-    assert_eq!(blocker(&|c| c.meta = Meta::default()), Some(SplitBlocker::Upgrade));
     assert_eq!(blocker(&|c| c.node(2).release = "9".into()), Some(SplitBlocker::Upgrade));
     assert_eq!(blocker(&|c| drop(c.nodes.remove(&3))), Some(SplitBlocker::Absent(3)));
     assert_eq!(blocker(&|c| c.node(2).is_backing_up = true), Some(SplitBlocker::Backup));

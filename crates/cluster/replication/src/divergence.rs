@@ -43,7 +43,7 @@ impl Fingerprint {
         found
     }
 
-    /// Decodes a fingerprint from a message. Earlier releases send 0, which never counts as a mismatch.
+    /// Decodes a fingerprint from a message. A value of 0 never counts as a mismatch.
     fn from_bits(bits: u64) -> Self {
         let [a, b, c, d, low @ ..] = bits.to_be_bytes();
         Self { skipped: u32::from_be_bytes([a, b, c, d]), checksum: u32::from_be_bytes(low) }

@@ -47,8 +47,8 @@ pub(crate) enum Testimony {
 #[derive(Debug)]
 pub(crate) struct Witness {
     me: u64,
-    /// True if the log counts its synced writes, so that peers can detect a rollback. False until all nodes support
-    /// `wire::INCARNATIONS`.
+    /// True if the log counts its synced writes, so that peers can detect a rollback. False until the cluster has
+    /// recorded its protocol.
     pub(crate) is_counting: bool,
     pub(crate) writes: u64,
     /// The state of each peer's log, by node number.

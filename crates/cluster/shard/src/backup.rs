@@ -4,7 +4,7 @@
 pub(crate) mod audit;
 pub(crate) mod change_feed;
 pub(crate) mod changed_runs;
-pub(crate) mod cut;
 pub(crate) mod entries;
 pub(crate) mod log_report;
+pub(crate) mod message_progress;
 pub(crate) mod transit;

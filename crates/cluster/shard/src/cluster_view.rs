@@ -48,10 +48,6 @@ pub trait ClusterView: Send + Sync {
     /// Most undelivered events that a shard keeps for one notification subscription.
     fn notifications_max(&self) -> u64;
 
-    /// True if the node may store a compressed row. A shard calls this before each row that it might compress, so that
-    /// a single node can first mark its data directory as unreadable for older releases.
-    fn may_compress(&self) -> bool;
-
     /// Whether the cluster's role, such as standby, requires frozen (read-only) shards. A new leader applies this
     /// before it fires any timers.
     fn freeze_order(&self) -> FreezeOrder;

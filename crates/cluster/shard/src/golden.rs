@@ -22,6 +22,7 @@ use everspan_types::{
     golden::{MessageSamples, RecordKind, Rows},
 };
 use everspan_visibility as visibility;
+use std::{borrow::Cow, sync::Arc};
 use uuid::Uuid;
 
 use crate::{
@@ -33,14 +34,11 @@ use crate::{
     },
     messages::outbox::{Delivery, Receipt},
     mode::{filling::FillProgress, freezing::Freezing},
-    node::wire::{
-        forms::SentCall,
-        legacy::{
-            LegacyRequest,
-            responses::{LegacyFacts, TruncatedStuckReport},
-        },
+    node::wire::{SentRequest, forms::SentCall, node_requests::NodeRequest},
+    replica::{
+        message::{ShardRead, ShardRequest},
+        request_types::{CountCall, RowChecksum},
     },
-    replica::request_types::RowChecksum,
     rows::{
         bookmark::{Bookmark, SeenRun},
         extent::{ExtentRow, IncludedRecords},
@@ -55,7 +53,7 @@ use crate::{
     summaries::{
         overlaps::{FactIndex, RunOverlap, RunOverlaps},
         queue_totals::{BacklogReport, QueueBacklog, WaitingRuns},
-        stuck::{FailingRuns, StuckReport, WorkerRuns},
+        stuck::{FailingRuns, StuckFacts, StuckReport, WorkerRuns},
     },
     usage::{self, CountedRuns, load::ShardLoad, totals},
 };
@@ -357,8 +355,8 @@ fn import_steps() -> [ImportCall; 9] {
     .map(|step| ImportCall { run: run.clone(), step })
 }
 
-#[test]
-fn golden_legacy_shard_request_encoding_is_unchanged() {
+/// Samples of the requests that protocol 16 began with.
+fn first_requests() -> Vec<SentRequest<'static>> {
     let (now, shard, namespace, from) = (Time::from_millis(9), SHARD, NAMESPACE, b"k"[..].into());
     let id = Uuid::from_u128(8);
     let request = Request::new(
@@ -389,173 +387,128 @@ fn golden_legacy_shard_request_encoding_is_unchanged() {
         limit: 9,
         lane_limit: 3,
     };
-    let delivery = Delivery { from: SHARD, messages, cut: 3 };
+    let delivery = Delivery { from: SHARD, messages };
     let sdk = Sdk { name: "temporal-go".into(), version: "1.39.0".into() };
-    MessageSamples::default()
-        .and([
-            LegacyRequest::Call(SentCall::new(shard, &request, now)),
-            LegacyRequest::Start { offer: offers().remove(0), poller: Poller::default() },
-            LegacyRequest::Taken { poll: "poll".into() },
-            LegacyRequest::StickyUnavailable { offer: offers().remove(0) },
-            LegacyRequest::Backlog { shard, ask },
-            LegacyRequest::CountBacklog { shard, queue: queue() },
-            LegacyRequest::Deliver { shard, delivery },
-            LegacyRequest::Rows { shard, index: 5, from },
-            LegacyRequest::List { shard, namespace, query: query(), after: None, limit: 100 },
-            LegacyRequest::Standings,
-            LegacyRequest::Mark { shard, from: b"k"[..].into() },
-            LegacyRequest::Sum { shard, index: 5 },
-            LegacyRequest::Slots { shard },
-            LegacyRequest::HandOver { shard, to: 3 },
-            LegacyRequest::Changes { shard, copy: id, after: Some(4) },
-            LegacyRequest::Cut { shard, number: 3 },
-        ])
-        .and(fills.map(|step| LegacyRequest::Fill { shard, step }))
-        .and([LegacyRequest::Count { shard, namespace, query: query() }])
-        .and([LegacyRequest::Usage { position: totals::TotalsPosition::default() }])
-        .and([LegacyRequest::start(offers().remove(0), Poller { sdk, ..Poller::default() })])
-        .and(import_steps().map(|call| LegacyRequest::Import { shard, call }))
-        .and([None, Some(namespace)].map(|namespace| LegacyRequest::Stuck { shard, namespace }))
-        .and([LegacyRequest::Loads])
-        .and([LegacyRequest::Backlogs { shard, namespace }])
-        .and([LegacyRequest::IsRunIdTaken { shard, run: import_steps()[0].run.clone() }])
-        .and([LegacyRequest::Attempt(SentCall::new(shard, &request, now), attempt)])
-        .and([LegacyRequest::ReportStuck { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::ReportBacklogs { shard, namespace: None }])
-        .and([LegacyRequest::ImportSchedule {
-            shard,
-            call: ScheduleImportCall {
-                namespace,
-                namespace_name: "default".into(),
-                schedule_id: "orders".into(),
-                step: ScheduleStep::Return,
-            },
-        }])
-        .and([LegacyRequest::StuckFacts { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::Blockers {
-            shard,
-            call: BlockersCall { namespace, workflow_id: "w".into(), run_id: Some(RunId(id)) },
-        }])
-        .and([LegacyRequest::Sizes])
-        .and([LegacyRequest::StuckOverlaps { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::UsageChanged { node: 2 }])
-        .and([LegacyRequest::MergedList {
-            shards: vec![shard],
+    use ShardRequest as R;
+    let to_shard = |request| SentRequest::Shard(shard, Cow::Owned(request));
+    let read = |read| to_shard(R::Read(read));
+    let call = |attempt, principal| {
+        SentRequest::Call(SentCall::new(shard, &request, now), attempt, principal, None)
+    };
+    let start = |poller| to_shard(R::Start { offer: offers().remove(0), poller });
+    let list = |query| crate::ListCall {
+        namespace,
+        query: Arc::new(query),
+        after: None,
+        limit: 100,
+        part: None,
+    };
+    let sorted = || query().with_order(everspan_types::filter::ListOrder::CloseAscending);
+    let principal = Some(Arc::new(everspan_types::Principal::new("jwt", "alice")));
+    let gate = || everspan_types::concurrency::GateName { namespace, limit: 4, key: "a".into() };
+    let mut all = vec![
+        call(None, None),
+        start(Poller::default()),
+        SentRequest::Node(NodeRequest::Taken { poll: "poll".into() }),
+        to_shard(R::StickyUnavailable(offers().remove(0))),
+        to_shard(R::Backlog(ask)),
+        to_shard(R::CountBacklog(queue())),
+        to_shard(R::Deliver(delivery)),
+        to_shard(R::Rows { index: 5, from }),
+        to_shard(R::List(list(query()))),
+        to_shard(R::Mark { from: b"k"[..].into() }),
+        to_shard(R::Sum { index: 5 }),
+        to_shard(R::Slots),
+        SentRequest::Node(NodeRequest::HandOver { shard, to: 3 }),
+        to_shard(R::Changes { copy: id, after: Some(4) }),
+    ];
+    all.extend(fills.map(R::Fill).map(to_shard));
+    all.extend([
+        to_shard(R::Count(CountCall { namespace, query: query().into(), part: None })),
+        SentRequest::Node(NodeRequest::Usage { position: totals::TotalsPosition::default() }),
+        start(Poller { sdk, ..Poller::default() }),
+    ]);
+    all.extend(import_steps().map(R::Import).map(to_shard));
+    let holds = [
+        crate::HoldStep::Begin { token: id, max: std::time::Duration::from_millis(50) },
+        crate::HoldStep::End { token: id, index: 7, unused: false },
+    ];
+    all.extend([
+        to_shard(R::Stuck(None)),
+        to_shard(R::Stuck(Some(namespace))),
+        SentRequest::Node(NodeRequest::Loads {}),
+        to_shard(R::Backlogs(Some(namespace))),
+        to_shard(R::IsRunIdTaken(import_steps()[0].run.clone())),
+        call(Some(attempt), None),
+        to_shard(R::Backlogs(None)),
+        to_shard(R::ImportSchedule(ScheduleImportCall {
             namespace,
-            query: query(),
-            after: None,
-            limit: 100,
-        }])
-        .and([LegacyRequest::ReportLogs { kept: vec![(shard, 7)] }])
-        .and([LegacyRequest::Hold {
-            steps: vec![
-                (
-                    shard,
-                    crate::HoldStep::Begin { token: id, max: std::time::Duration::from_millis(50) },
-                ),
-                (shard, crate::HoldStep::WriteCut { number: 3 }),
-                (shard, crate::HoldStep::End { token: id, index: 7, is_written: true }),
-            ],
-        }])
-        .and([LegacyRequest::LogRows { shard, after: 7, last: 9 }])
-        .and([LegacyRequest::Freeze {
-            shard,
-            order: crate::FreezeOrder { role_number: 3, is_frozen: true },
-        }])
-        .and(
-            [
-                crate::FollowStep::Position,
-                crate::FollowStep::BeginWipe,
-                crate::FollowStep::Wipe { first_rows: b"rows"[..].into() },
-                crate::FollowStep::Rows { manifest: 7, part: 2, rows: b"rows"[..].into() },
-                crate::FollowStep::Mark { manifest: 7 },
-            ]
-            .map(|step| LegacyRequest::Follow { shard, follower: 5, step }),
-        )
-        .and({
-            let principal = Some(everspan_types::Principal::new("jwt", "alice").into());
-            let poller = Poller { principal: principal.clone(), ..Poller::default() };
-            [
-                LegacyRequest::call(
-                    shard,
-                    &Request { principal, ..request.clone() },
-                    Some(attempt),
-                    now,
-                ),
-                LegacyRequest::start(offers().remove(0), poller),
-            ]
-        })
-        .and([
-            LegacyRequest::Gate {
-                shard,
-                query: crate::GateQuery {
-                    gate: everspan_types::concurrency::GateName {
-                        namespace,
-                        limit: 4,
-                        key: "a".into(),
-                    },
-                    rows: 20,
-                    position_of: Some((RUN, Some("charge".into()))),
-                },
-            },
-            LegacyRequest::BusiestGates {
-                shard,
-                query: crate::BusiestQuery { namespace, limit: 4, rows: 20 },
-            },
-            LegacyRequest::CountedLimits { shard, namespace },
-        ])
-        .and(archive::calls().map(|call| LegacyRequest::Archive { shard, call }))
-        .and([LegacyRequest::Follow { shard, follower: 0, step: crate::FollowStep::Rewind }])
-        .and([LegacyRequest::start(
-            offers().remove(0),
-            Poller { control_queue: "control".into(), ..Poller::default() },
-        )])
-        .and([LegacyRequest::Dependency {
-            shard,
-            call: crate::BlockersCall { namespace, workflow_id: "order".into(), run_id: None },
-        }])
-        .and([LegacyRequest::StuckErrors { shard, namespace: Some(namespace) }])
-        .and([LegacyRequest::Notifications {
-            shard,
-            call: everspan_types::notification::NotificationCall::Report { with_idle: true },
-        }])
-        .and([LegacyRequest::FindRequest {
-            shard,
-            query: crate::RequestQuery {
-                namespace,
-                workflow_id: "order".into(),
-                request_id: "r".into(),
-            },
-        }])
-        .and({
-            let sorted = || query().with_order(everspan_types::filter::ListOrder::CloseAscending);
-            let (shards, after, limit) = (vec![shard], None, 100);
-            [
-                LegacyRequest::List { shard, namespace, query: sorted(), after, limit },
-                LegacyRequest::MergedList { shards, namespace, query: sorted(), after, limit },
-            ]
-            .map(LegacyRequest::with_list_order)
-        })
-        .and([LegacyRequest::GateRate {
-            shard,
-            query: crate::RateQuery {
-                gate: everspan_types::concurrency::GateName {
-                    namespace,
-                    limit: 4,
-                    key: "a".into(),
-                },
-                position: Some(2),
-            },
-        }])
-        .and([LegacyRequest::Import {
-            shard,
-            call: ImportCall { run: import_steps()[0].run.clone(), step: ImportStep::KeepReplaced },
-        }])
-        .check(env!("CARGO_MANIFEST_DIR"), "shard-questions");
+            namespace_name: "default".into(),
+            schedule_id: "orders".into(),
+            step: ScheduleStep::Return,
+        })),
+        read(ShardRead::Blockers(BlockersCall {
+            namespace,
+            workflow_id: "w".into(),
+            run_id: Some(RunId(id)),
+        })),
+        SentRequest::Node(NodeRequest::Sizes {}),
+        SentRequest::Node(NodeRequest::UsageChanged { node: 2 }),
+        SentRequest::Node(NodeRequest::MergedList { shards: vec![shard], list: list(query()) }),
+        SentRequest::Node(NodeRequest::ReportLogs { kept: vec![(shard, 7)] }),
+        SentRequest::Node(NodeRequest::Hold { steps: holds.map(|step| (shard, step)).into() }),
+        SentRequest::Node(NodeRequest::LogRows { shard, after: 7, last: 9 }),
+        to_shard(R::Freeze(crate::FreezeOrder { role_number: 3, is_frozen: true })),
+    ]);
+    let steps = [
+        crate::FollowStep::Position,
+        crate::FollowStep::BeginWipe,
+        crate::FollowStep::Wipe { first_rows: b"rows"[..].into() },
+        crate::FollowStep::Rows { manifest: 7, part: 2, rows: b"rows"[..].into() },
+        crate::FollowStep::Mark { manifest: 7 },
+    ];
+    all.extend(steps.map(|step| to_shard(R::Follow { follower: 5, step })));
+    all.extend([
+        call(Some(attempt), principal.clone()),
+        start(Poller { principal, ..Poller::default() }),
+        read(ShardRead::Gate(crate::GateQuery {
+            gate: gate(),
+            rows: 20,
+            position_of: Some((RUN, Some("charge".into()))),
+        })),
+        read(ShardRead::BusiestGates(crate::BusiestQuery { namespace, limit: 4, rows: 20 })),
+        read(ShardRead::CountedLimits(namespace)),
+    ]);
+    all.extend(archive::calls().map(R::Archive).map(to_shard));
+    all.extend([
+        to_shard(R::Follow { follower: 0, step: crate::FollowStep::Rewind }),
+        start(Poller { control_queue: "control".into(), ..Poller::default() }),
+        read(ShardRead::Dependency(BlockersCall {
+            namespace,
+            workflow_id: "order".into(),
+            run_id: None,
+        })),
+        to_shard(R::Notifications(everspan_types::notification::NotificationCall::Report {
+            with_idle: true,
+        })),
+        read(ShardRead::FindRequest(crate::RequestQuery {
+            namespace,
+            workflow_id: "order".into(),
+            request_id: "r".into(),
+        })),
+        to_shard(R::List(list(sorted()))),
+        SentRequest::Node(NodeRequest::MergedList { shards: vec![shard], list: list(sorted()) }),
+        read(ShardRead::GateRate(crate::RateQuery { gate: gate(), position: Some(2) })),
+        to_shard(R::Import(ImportCall {
+            run: import_steps()[0].run.clone(),
+            step: ImportStep::KeepReplaced,
+        })),
+    ]);
+    all
 }
 
 #[test]
-fn golden_legacy_shard_response_encoding_is_unchanged() {
+fn golden_shard_response_encoding_is_unchanged() {
     let nodes = [1, 2].into_iter().collect::<std::collections::BTreeSet<u64>>();
     let status = ReplicaStatus {
         shard: SHARD,
@@ -589,7 +542,6 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
     let waiting = vec![WaitingRuns { queue: queue(), runs: 4, since }];
     let backlog = QueueBacklog { queue: queue(), tasks: 4, oldest: Some(since) };
     let stuck = StuckReport { failing: failing.into(), waiting };
-    let truncated_report = TruncatedStuckReport { report: stuck.clone(), cut: [NAMESPACE].into() };
     let attempt = everspan_execution::LongAttempt {
         worker: "7@host".into(),
         queue: "cards".into(),
@@ -597,7 +549,7 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
         last_sign: since,
         deadline: Time::from_millis(99),
     };
-    let facts = LegacyFacts {
+    let facts = StuckFacts {
         tasks: vec![6],
         workers: vec![WorkerRuns { namespace: NAMESPACE, runs: 2, attempt: attempt.clone() }],
         schedules: vec![everspan_execution::SkippingSchedule {
@@ -606,8 +558,10 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
             since,
             workflow_id: "w".into(),
         }],
-        report: stuck.clone(),
+        report: stuck,
         cut: [NAMESPACE].into(),
+        errors,
+        ..StuckFacts::default()
     };
     let (part, activity_id) = (FailingPart::Operation, "5".into());
     let blockers = everspan_execution::RunBlockers {
@@ -620,7 +574,7 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
     let known = vec![RunOverlap { namespace: NAMESPACE, entries, runs: 3 }];
     let overlaps = RunOverlaps { known, cut: [NAMESPACE].into() };
     let others = [((NAMESPACE, queue().kind), 5)].into();
-    let backlog_report = BacklogReport { queues: vec![backlog.clone()], others };
+    let backlog_report = BacklogReport { queues: vec![backlog], others };
     let started = [
         Ok(StartedTask::Workflow(Box::default())),
         Ok(StartedTask::Activity(Box::default())),
@@ -633,7 +587,7 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
         .and(started.map(Ok::<_, Error>))
         .and([Ok::<_, Error>(page)])
         .and([Ok::<_, Error>(BacklogCounts::default())])
-        .and([Ok::<_, Error>(Receipt { last: 5, cut: 6 })])
+        .and([Ok::<_, Error>(Receipt { last: 5, unused: 6 })])
         .and([Ok::<_, Error>(vec![status])])
         .and([Ok::<_, Error>(sum)])
         .and([Ok::<_, Error>(Changes { applied: 4, entries: vec![(3, b"rows"[..].into())] })])
@@ -646,14 +600,11 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
             is_closed: true,
             is_untouched: true,
         })])
-        .and([Ok::<_, Error>(stuck)])
         .and([Ok::<_, Error>(vec![ShardLoad { shard: SHARD, calls_per_second: 0.5, open: 3 }])])
-        .and([Ok::<_, Error>(vec![backlog])])
         .and([Ok::<_, Error>((Slots { start: 5, end: 90 }, true))])
-        .and([Ok::<_, Error>(truncated_report)])
         .and([Ok::<_, Error>(backlog_report)])
         .and([None, Some(Box::<ScheduleSnapshot>::default())].map(Ok::<_, Error>))
-        .and([Ok::<_, Error>(facts)])
+        .and([Ok::<_, Error>(StuckFacts { overlaps: Some(overlaps), ..facts })])
         .and([Ok::<_, Error>(Some(blockers))])
         .and([Ok::<_, Error>(crate::NodeSizes {
             cores: 8,
@@ -662,7 +613,6 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
             is_backing_up: true,
             release: "0.4.0".into(),
         })])
-        .and([Ok::<_, Error>((LegacyFacts::default(), Some(overlaps)))])
         .and([Ok::<_, Error>(crate::NodeLogs {
             terms: vec![(SHARD, 2)],
             led: vec![(
@@ -677,7 +627,7 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
                 vec![vec![1, 2, 3]],
             )],
         })])
-        .and([Ok::<_, Error>(vec![Ok::<_, Error>((crate::HeldAt { index: 7, cut: 3 }, 5u64))])])
+        .and([Ok::<_, Error>(vec![Ok::<_, Error>((crate::HeldAt { index: 7, unused: 3 }, 5u64))])])
         .and(
             [
                 Ok(crate::MergedRows {
@@ -725,7 +675,6 @@ fn golden_legacy_shard_response_encoding_is_unchanged() {
         ))])
         .and([Ok::<_, Error>((Slots::ALL, 4u64))])
         .and(archive::answers().map(Ok::<_, Error>))
-        .and([Ok::<_, Error>((LegacyFacts::default(), None::<RunOverlaps>, errors))])
         .and([Ok::<_, Error>(Some(crate::RateReport {
             recent_starts: 3,
             has_free_permit: true,

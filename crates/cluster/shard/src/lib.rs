@@ -81,9 +81,9 @@ pub use backup::{
     audit::{AuditFindings, BackupAudit},
     change_feed::Changes,
     changed_runs::{ChangedRun, LoggedRuns, RunChange, RunComparison, RunScan},
-    cut::{MessageProgress, cut_of},
     entries::{MergedRows, RangeError},
     log_report::{LogReport, NodeLogs, ShardLogReport, VoidCut},
+    message_progress::MessageProgress,
     transit::TransitScan,
 };
 pub use call::{
@@ -118,7 +118,7 @@ pub use node::{
     opening::{ReplicaServices, ShardOptions},
     task_response::TaskResponse,
     tasks::ShardTasks,
-    wire::{ResponseEncoding, request_len, response_len, transmit_request},
+    wire::{request_len, response_len, transmit_request, transmit_response},
 };
 pub use outcome::{Effect, Outcome};
 pub use replica::{

@@ -30,8 +30,6 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// State of a shard's messages to and from other shards.
 #[derive(Debug, Default)]
 pub struct MessageState {
-    /// Number of the last backup cut (a marker of one consistent point in all shards) that this shard wrote.
-    cut: u64,
     /// Sequence number of the last message that this shard sent to any shard.
     pub(crate) sent: u64,
     /// The map from hash slots to shards by which messages are routed. None while it is the cluster's initial map.
@@ -85,27 +83,7 @@ impl MessageState {
         self.sent
     }
 
-    /// Number of the last backup cut (a marker of one consistent point in all shards), including one that is proposed
-    /// but not committed.
-    #[must_use]
-    pub fn cut(&self) -> u64 {
-        self.cut
-    }
-
-    /// Writes a backup cut (a marker of one consistent point in all shards), unless the last cut has this number or a
-    /// later one. Submit the outcome before applying any message from a shard that has this cut.
-    pub fn cut_at(&mut self, number: u64) -> Option<Outcome> {
-        if number <= self.cut {
-            return None;
-        }
-        self.cut = number;
-        let mut out = Outcome::default();
-        out.batch.put(keys::CUT, Bytes::from(number.to_be_bytes().to_vec()));
-        Some(out)
-    }
-
-    /// Loads the sequence number of the last message sent, and the number of the last backup cut (a marker of one
-    /// consistent point in all shards).
+    /// Loads the sequence number of the last message sent.
     ///
     /// The next sequence is at least the current time in nanoseconds. After `everspan recover`
     /// drops the end of a log, other shards may have taken messages whose sequences this shard no
@@ -115,7 +93,6 @@ impl MessageState {
     /// If it cannot be read.
     pub fn load_sent(&mut self, store: &ShardStore, now: Time) -> Result<()> {
         self.sent = store.counter(keys::SENT)?.max((now + CLOCK_SKEW_MAX).as_nanos());
-        self.cut = store.counter(keys::CUT)?;
         Ok(())
     }
 

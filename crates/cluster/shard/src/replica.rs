@@ -297,7 +297,6 @@ impl<D: Driver> Replica<D> {
             ShardRequest::Changes { copy, after } => {
                 self.changes(at, copy, after).map(ShardResponse::Changes)
             }
-            ShardRequest::Cut { number } => return self.cut(at, number, caller),
             ShardRequest::Fill(step) => return self.fill(at, &step, caller),
             ShardRequest::Hold(step) => return self.hold(at, step, caller),
             ShardRequest::Freeze(order) => return self.freeze(at, order, caller),

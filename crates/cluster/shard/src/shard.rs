@@ -141,7 +141,6 @@ impl Shard {
             routing: &self.store.routing,
             concurrency,
             principal: self.principal.as_deref(),
-            indexes_priority: self.store.indexes_priority(),
             protocol: self.store.view.protocol(),
         }
     }

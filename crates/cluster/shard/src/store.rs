@@ -29,10 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use everspan_storage::{ScanPart, Table};
-use everspan_types::{
-    Result, Routing, RunId, ShardId,
-    wire::{CACHE_EVICTIONS, WAIT_CHECKS},
-};
+use everspan_types::{Result, Routing, RunId, ShardId};
 
 use self::{
     derived::{DerivedRows, ListEpochs},
@@ -106,21 +103,6 @@ impl ShardStore {
     /// The last key in `start..end`.
     pub(crate) fn last(&self, start: &[u8], end: &[u8]) -> Result<Option<Bytes>> {
         self.table.first_key(start, end, true).map_err(unreadable)
-    }
-
-    /// True if every node knows the search attributes of priorities.
-    pub(crate) fn indexes_priority(&self) -> bool {
-        self.view.protocol() >= everspan_types::wire::PRINCIPALS
-    }
-
-    /// True if all nodes support the messages and rows for checking what runs wait for.
-    pub(crate) fn checks_waits(&self) -> bool {
-        self.view.protocol() >= WAIT_CHECKS
-    }
-
-    /// True if all nodes support the rows that record rollbacks of a shard.
-    pub(crate) fn stores_rewinds(&self) -> bool {
-        self.view.protocol() >= CACHE_EVICTIONS
     }
 
     /// True if the shard may lead despite damaged rows, in order to delete them all and reload them from the primary.

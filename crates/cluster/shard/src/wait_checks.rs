@@ -125,9 +125,6 @@ impl WaitChecks {
         }
         let Some(mut sweep) = self.sweep else { return Ok(None) };
         let mut out = Outcome::default();
-        if !store.checks_waits() {
-            return Ok(Some(ScanStep::WAIT));
-        }
         if sweep.cause == SweepCause::OwnLoss {
             let own = store.id;
             for to in store.map.latest().by_shard().into_keys().filter(|to| *to != own) {

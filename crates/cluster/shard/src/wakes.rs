@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use everspan_execution::state::Info;
 use everspan_storage::{Batch, Table};
-use everspan_types::{Error, NamespaceId, Result, RunId, Time, wire::NAMESPACE_TURNS};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 
 use self::{
     lane::{WakeLane, WakeSource},
@@ -43,7 +43,7 @@ enum WakeRows {
     #[default]
     Unread,
     ByNamespace,
-    /// Some timers may be in [`WakeRange::Mixed`], the key range that all namespaces shared before protocol 14.
+    /// Some timers may be in [`WakeRange::Mixed`], the key range that all namespaces shared before release 0.5.0.
     Mixed,
     /// The stored index of timers is damaged. The timers up to `Wakes::horizon` are read from the runs' own state
     /// instead.
@@ -72,13 +72,7 @@ pub struct Wakes {
 
 impl Wakes {
     /// Reschedules a run's earliest timer to `new`, or removes it, in memory and in `batch`.
-    pub(crate) fn move_wake(
-        &mut self,
-        store: &ShardStore,
-        info: &mut Info,
-        new: Option<Time>,
-        batch: &mut Batch,
-    ) {
+    pub(crate) fn move_wake(&mut self, info: &mut Info, new: Option<Time>, batch: &mut Batch) {
         let own = WakeRange::Of(info.namespace);
         if let Some(at) = std::mem::replace(&mut info.wake_at, new) {
             self.delete(own, (at, info.run_id), batch);
@@ -87,9 +81,7 @@ impl Wakes {
             }
         }
         if let Some(at) = new {
-            let range =
-                if store.view.protocol() >= NAMESPACE_TURNS { own } else { WakeRange::Mixed };
-            self.put(range, (at, info.run_id), batch);
+            self.put(own, (at, info.run_id), batch);
         }
     }
 

@@ -10,13 +10,12 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{PlainView, Shard, ShardMap, unpack_rows};
+use everspan_shard::{Shard, ShardMap, unpack_rows};
 use everspan_storage::{Batch, MemStore, Table};
 use everspan_types::{
     Limits, RunId, ShardId,
-    golden::RecordKind,
+    golden::{RecordKind, from_text},
     splitmix::mix,
-    wire::{CHAINED_HISTORIES, HISTORY_SKETCHES, PROTOCOL},
 };
 use prost::Message;
 use uuid::Uuid;
@@ -46,12 +45,17 @@ struct Written {
 }
 
 impl Written {
-    fn new(protocol: u8) -> Self {
+    fn new() -> Self {
         let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
         let shard =
             Shard::new(ShardId(1), table, Arc::new(Limits::default()), ShardMap::initial(1));
-        let shard = shard.with_view(PlainView::with_protocol(move || protocol));
         Self { shard, events: Vec::new(), rows: BTreeMap::new() }
+    }
+
+    fn with_golden_events() -> Self {
+        let (mut run, conversation) = (Self::new(), text(1, 300).repeat(30));
+        run.add(&[&conversation, &[&conversation[..], b"more"].concat()]);
+        run
     }
 
     /// Adds one change. Returns its stored size.
@@ -91,7 +95,7 @@ impl Written {
 
 #[test]
 fn growing_conversation_compresses_twentyfold_despite_other_events() {
-    let (mut run, mut conversation) = (Written::new(PROTOCOL), text(0, 200_000));
+    let (mut run, mut conversation) = (Written::new(), text(0, 200_000));
     for call in 1..=80 {
         run.add(&[&conversation]);
         let result = text(call, if call % 10 == 0 { 12_000 } else { 500 });
@@ -105,7 +109,7 @@ fn growing_conversation_compresses_twentyfold_despite_other_events() {
 
 #[test]
 fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
-    let mut run = Written::new(PROTOCOL);
+    let mut run = Written::new();
     let mut conversations = [text(1, 50_000), text(2, 50_000)];
     run.add(&[&conversations[0], &conversations[1]]);
     for call in 3..20 {
@@ -121,7 +125,7 @@ fn interleaved_conversations_are_each_compressed_against_their_own_rows() {
 /// Runs agents that take turns or call at once, and returns how many times smaller the history is stored. Their
 /// conversations begin with `shared` common bytes and `own` different ones.
 fn team_ratio(agents: u64, (shared, own): (usize, usize), is_parallel: bool) -> usize {
-    let mut run = Written::new(PROTOCOL);
+    let mut run = Written::new();
     let start = |agent| [text(0, shared), text(agent, own)].concat();
     let mut conversations: Vec<_> = (1..=agents).map(start).collect();
     for call in 1..=40 {
@@ -151,7 +155,7 @@ fn ten_agents_are_stored_about_as_well_as_one() {
 fn sliding_window_is_stored_in_a_fraction_of_its_size() {
     // Alone, this text compresses to a half.
     for (messages, bytes, ratio_min) in [(20, 2_000, 7), (3, 30_000, 3)] {
-        let mut run = Written::new(PROTOCOL);
+        let mut run = Written::new();
         for call in 0..80 {
             let window: Vec<_> = (call..call + messages).map(|n| text(n, bytes)).collect();
             run.add(&[&window.concat()]);
@@ -163,7 +167,7 @@ fn sliding_window_is_stored_in_a_fraction_of_its_size() {
 
 #[test]
 fn conversations_after_many_unrelated_rows_are_compressed_again() {
-    let mut run = Written::new(PROTOCOL);
+    let mut run = Written::new();
     (100..200).for_each(|seed| _ = run.add(&[&text(seed, 9_000)]));
     let round = |run: &mut Written| (1..=5).map(|n| run.add(&[&text(n, 9_000)])).sum::<usize>();
     (0..5).for_each(|_| _ = round(&mut run));
@@ -172,11 +176,17 @@ fn conversations_after_many_unrelated_rows_are_compressed_again() {
 }
 
 #[test]
-fn row_without_a_sketch_serves_as_base_after_an_upgrade() {
-    let (mut run, conversation) = (Written::new(CHAINED_HISTORIES), text(1, 50_000));
-    run.add(&[&conversation, &conversation]);
-    run.shard = run.shard.with_view(PlainView::with_protocol(|| HISTORY_SKETCHES));
-    assert!(run.add(&[&conversation]) < 1_000);
+fn row_without_a_sketch_is_readable_and_serves_as_base() {
+    let (mut run, conversation) = (Written::with_golden_events(), text(1, 300).repeat(30));
+    let mut batch = Batch::default();
+    for (key, row) in from_text(include_str!("golden/chained-history.v4.hex")).unwrap() {
+        run.rows.insert(key.clone().into(), row.clone().into());
+        batch.put(key, row);
+    }
+    let table = Table::open(ShardId(1), Arc::<MemStore>::default()).unwrap();
+    run.shard = Shard::new(ShardId(1), table, Arc::default(), ShardMap::initial(1));
+    run.shard.store.table.apply(1, batch);
+    assert!(run.add(&[&conversation]) < 200);
     assert_eq!(run.rows.values().map(|row| row[0]).collect::<Vec<_>>(), [4, 4, 5]);
     run.check();
 }
@@ -184,7 +194,7 @@ fn row_without_a_sketch_serves_as_base_after_an_upgrade() {
 #[test]
 fn random_delta_compressed_history_reads_back_unchanged() {
     for seed in 0..12 {
-        let (mut run, mut last) = (Written::new(PROTOCOL), text(seed, 9_000));
+        let (mut run, mut last) = (Written::new(), text(seed, 9_000));
         for step in 0..40 {
             let random = mix(seed << 16 | step);
             let size = usize::try_from(random % 20_000).unwrap();
@@ -202,27 +212,22 @@ fn random_delta_compressed_history_reads_back_unchanged() {
 
 #[test]
 fn delta_chain_restarts_after_its_maximum_length() {
-    let (mut run, same) = (Written::new(PROTOCOL), text(1, 9_000));
+    let (mut run, same) = (Written::new(), text(1, 9_000));
     let whole = (0..1_100).filter(|_| run.add(&[&same]) > 4_000).count();
     assert_eq!(whole, 2);
     run.check();
 }
 
 #[test]
-fn history_is_not_delta_compressed_if_encrypted_or_cluster_has_older_nodes() {
-    for (protocol, payload, form) in [
-        (CHAINED_HISTORIES, data(1, 50_000, 256), 0x0a),
-        (CHAINED_HISTORIES - 1, text(1, 50_000), 2),
-    ] {
-        let mut run = Written::new(protocol);
-        run.add(&[&payload, &payload]);
-        assert!(run.rows.values().all(|row| row[0] == form));
-    }
+fn encrypted_history_is_not_delta_compressed() {
+    let (mut run, payload) = (Written::new(), data(1, 50_000, 256));
+    run.add(&[&payload, &payload]);
+    assert!(run.rows.values().all(|row| row[0] == 0x0a));
 }
 
 #[test]
 fn delta_compressed_row_fails_to_decode_with_missing_or_wrong_base_row() {
-    let (mut run, mut other) = (Written::new(PROTOCOL), Written::new(PROTOCOL));
+    let (mut run, mut other) = (Written::new(), Written::new());
     run.add(&[&text(1, 9_000), &text(1, 9_100)]);
     other.add(&[&text(2, 9_000)]);
     for base in [None, other.rows.get(&key(1))] {
@@ -233,13 +238,7 @@ fn delta_compressed_row_fails_to_decode_with_missing_or_wrong_base_row() {
 
 #[test]
 fn golden_delta_compressed_history_encoding_is_unchanged() {
-    check_golden(CHAINED_HISTORIES, "chained-history");
-    check_golden(HISTORY_SKETCHES, "sketched-history");
-}
-
-fn check_golden(protocol: u8, name: &'static str) {
-    let (mut run, conversation) = (Written::new(protocol), text(1, 300).repeat(30));
-    run.add(&[&conversation, &[&conversation[..], b"more"].concat()]);
+    let (run, name) = (Written::with_golden_events(), "sketched-history");
     let rows = run.rows.iter().map(|(key, row)| (key.to_vec(), row.to_vec())).collect::<Vec<_>>();
     let manifest_dir = env!("CARGO_MANIFEST_DIR");
     let sample = History { events: run.events[1..].to_vec() }.encode_to_vec();

@@ -10,9 +10,9 @@ use everspan_proto::{
     history::{History, HistoryEvent},
     sdk::UserMetadata,
 };
-use everspan_shard::{PlainView, Shard, ShardMap, decompress_row, seal, unseal_rows};
+use everspan_shard::{Shard, ShardMap, decompress_row, seal, unseal_rows};
 use everspan_storage::{Batch, MemStore, Table};
-use everspan_types::{Limits, RunId, ShardId, golden::RecordKind, wire::COMPRESSED_HISTORIES};
+use everspan_types::{Limits, RunId, ShardId, golden::RecordKind};
 use prost::Message;
 use uuid::Uuid;
 
@@ -92,17 +92,6 @@ fn only_compressible_history_rows_within_size_limits_are_compressed() {
     assert_eq!(stored_row(&shard, key(1), &large), compressed, "failed attempts leave no trace");
     assert_eq!(stored_row(&shard, b"r".into(), &large), large, "it is no history");
     assert_eq!(decompress_row(b"r", &compressed), Ok(compressed));
-}
-
-#[test]
-fn rows_stay_uncompressed_while_an_older_release_may_read_them() {
-    let large = row(&[event(1, text(20_000))]);
-    let refusing = shard().with_view(PlainView { may_compress: false, ..PlainView::default() });
-    for shard in
-        [shard().with_view(PlainView::with_protocol(|| COMPRESSED_HISTORIES - 1)), refusing]
-    {
-        assert_eq!(stored_row(&shard, key(1), &large), large);
-    }
 }
 
 #[test]

@@ -61,7 +61,7 @@ impl Worker {
         let current = VersionTarget { version: Some(version.clone()), revision: 1 };
         let route = QueueRoute { versions: [version].into(), current, ..QueueRoute::default() };
         let route = Arc::new(route);
-        Routing::new(|| true, move |_| Some(route.clone()))
+        Routing::new(move |_| Some(route.clone()))
     }
 }
 

@@ -101,7 +101,7 @@ impl Leader {
         };
         let leader = Self::on(store.clone(), options, |shard| {
             shard
-                .with_routing(Routing::new(|| true, |_| None))
+                .with_routing(Routing::new(|_| None))
                 .with_view(PlainView::with_retention(Duration::from_secs(86_400)))
         });
         (leader, store)

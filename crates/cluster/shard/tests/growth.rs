@@ -350,7 +350,7 @@ fn of_a_version(count: usize) -> AllocationInfo {
     let current = VersionTarget { version: Some(version.clone()), revision: 1 };
     let route = QueueRoute { versions: [version.clone()].into(), current, ..QueueRoute::default() };
     let route = Arc::new(route);
-    let routing = Routing::new(|| true, move |queue| (queue.name == "q").then(|| route.clone()));
+    let routing = Routing::new(move |queue| (queue.name == "q").then(|| route.clone()));
     let request = api::StartWorkflowExecutionRequest::default();
     let mut test_run = TestRun::begin(request, |shard| shard.with_routing(routing));
     let options = Some(WorkerDeploymentOptions {

@@ -9,7 +9,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    PlainView, ReplicaOptions,
+    ReplicaOptions,
     message::{Input, SelfMessage},
 };
 use everspan_storage::MemStore;
@@ -19,6 +19,7 @@ use crate::{
     common::workflow,
     leader::{Leader, OPTIONS},
 };
+use everspan_types::splitmix::mix;
 
 const TABLE_BYTES_MAX: usize = 1 << 20;
 const LARGE: usize = 100 << 10;
@@ -32,21 +33,22 @@ impl Leader {
     }
 
     fn with_room(checkpoint_bytes: usize, table_bytes_max: usize) -> Self {
-        // The payloads would compress to almost nothing.
-        let view = PlainView { may_compress: false, ..PlainView::default() };
         let options = ReplicaOptions {
             checkpoint_every: Duration::from_secs(60),
             checkpoint_bytes,
             table_bytes_max,
             ..OPTIONS
         };
-        Self::on(Arc::<MemStore>::default(), options, |shard| shard.with_view(view))
+        Self::on(Arc::<MemStore>::default(), options, |shard| shard)
     }
 
     /// Returns the message of a refusal.
     fn start_sized(&mut self, payload_bytes: usize) -> Option<String> {
         let workflow_id = self.changes.to_string();
-        let payload = Payload { data: vec![7; payload_bytes].into(), ..Payload::default() };
+        // Random bytes, which do not compress.
+        let words = std::iter::successors(Some(self.changes), |word| Some(mix(*word)));
+        let data: Vec<u8> = words.flat_map(u64::to_le_bytes).take(payload_bytes).collect();
+        let payload = Payload { data: data.into(), ..Payload::default() };
         let call = api::StartWorkflowExecutionRequest {
             input: Some(Payloads { payloads: vec![payload] }),
             ..workflow(&workflow_id)

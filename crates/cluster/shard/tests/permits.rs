@@ -5,7 +5,7 @@
 mod debounce;
 mod rates;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, collections::VecDeque, sync::Arc, time::Duration};
 
 use everspan_execution::{
     message::{Body, Message},
@@ -21,8 +21,8 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    CallId, Effect, GateQuery, Outcome, PlainView, Run, Shard, ShardMessage, StartParams,
-    call::ShardCall, receive_without_run, start_child, start_run,
+    CallId, Effect, GateQuery, Outcome, Run, Shard, ShardMessage, StartParams, call::ShardCall,
+    receive_without_run, start_child, start_run,
 };
 use everspan_types::{
     NamespaceId, Poller, RunId, StartedTask, TaskRef, Time,
@@ -30,7 +30,6 @@ use everspan_types::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
         ConcurrencySource, ConcurrencyState, GateName, KnownLimits, PermitCount,
     },
-    wire::{CONCURRENCY_LIMITS, PROTOCOL},
 };
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -108,8 +107,23 @@ impl Family {
         self.settle();
     }
 
-    fn with_protocol(self, protocol: u8) -> Self {
-        Self { shard: self.shard.with_view(PlainView::with_protocol(move || protocol)), ..self }
+    /// The runs and gates that protocol 13 stored, under the limit of one permit. Their permits are not declared, and a
+    /// parent shares its permit with all descendants.
+    fn stored(rows: &str) -> Self {
+        let mut family = Self::new(one_permit(ConcurrencyState::Active));
+        let (mut out, mut runs) = (Outcome::default(), BTreeSet::new());
+        for (key, row) in everspan_types::golden::from_text(rows).unwrap() {
+            if key[0] == b'r' {
+                runs.insert(RunId(Uuid::from_slice(&key[1..17]).unwrap()));
+            }
+            out.batch.put(key, row);
+        }
+        let shard = &mut family.shard;
+        shard.store.table.apply(1_000, out.batch);
+        shard.load_totals();
+        shard.gates.load(&shard.store.table).unwrap();
+        family.runs.extend(runs.into_iter().map(|run| shard.store.load_any(run).unwrap().unwrap()));
+        family
     }
 
     /// Commits a change, and takes its messages out of it.
@@ -302,15 +316,7 @@ impl Family {
 
 #[test]
 fn permit_passes_to_surviving_descendant_before_queued_workflow() {
-    let mut family =
-        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
-    family.start("parent");
-    family.start("waiter");
-    family.work("parent", vec![child("between", "Other"), child("idle", "Other")]);
-    family.deliver();
-    family.work("between", vec![child("grandchild", LIMITED)]);
-    family.deliver();
-    family.work("grandchild", Vec::new());
+    let mut family = Family::stored(include_str!("stored/shared-with-grandchild.hex"));
     assert_eq!(family.gate(), ["parent", "waiter"]);
     family.work("parent", vec![completion()]);
     family.deliver();
@@ -322,12 +328,7 @@ fn permit_passes_to_surviving_descendant_before_queued_workflow() {
 
 #[test]
 fn child_claims_permit_once_its_lagging_node_learns_the_limits() {
-    let mut family =
-        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
-    family.start("parent");
-    family.work("parent", vec![child("child", LIMITED)]);
-    family.deliver();
-    family.work("child", Vec::new());
+    let mut family = Family::stored(include_str!("stored/shared-without-waiter.hex"));
     family.work("parent", vec![completion()]);
     let run_id = family.runs[family.latest("child")].id();
     family.messages.push_back(Message::review_permits(NAMESPACE, "child", run_id));
@@ -390,15 +391,8 @@ fn a_standalone_activity_is_not_eager_while_the_limits_are_unknown() {
 
 #[test]
 fn permit_shared_under_old_protocol_can_be_borrowed_after_upgrade() {
-    let mut family =
-        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
-    family.start("parent");
-    family.start("old");
-    family.work("parent", vec![child("first", LIMITED)]);
-    family.deliver();
-    family.work("first", Vec::new());
+    let mut family = Family::stored(include_str!("stored/shared-with-child.hex"));
     assert_eq!(family.gate(), ["parent", "old"]);
-    let mut family = family.with_protocol(PROTOCOL);
     family.start("new");
     for (id, command, gate) in [
         ("parent", child("second", LIMITED), ["first parent", "new old second"]),
@@ -416,12 +410,7 @@ fn permit_shared_under_old_protocol_can_be_borrowed_after_upgrade() {
 
 #[test]
 fn unpolled_workflow_from_before_upgrade_gives_up_its_permit_after_audit() {
-    let mut family =
-        Family::new(one_permit(ConcurrencyState::Active)).with_protocol(CONCURRENCY_LIMITS);
-    family.start_on("idle", "without workers");
-    family.start("waiter");
-    let mut family = family.with_protocol(PROTOCOL);
-    family.shard.gates.load(&family.shard.store.table).unwrap();
+    let mut family = Family::stored(include_str!("stored/held-without-worker.hex"));
     assert_eq!(family.gate(), ["idle", "waiter"]);
     family.finish_audit();
     assert!(family.wake_next(Duration::from_secs(1)));

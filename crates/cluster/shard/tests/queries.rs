@@ -99,7 +99,7 @@ fn query_leaves_sticky_queue_when_current_worker_version_changes() {
         Some(Arc::new(QueueRoute { current: target, versions, ..QueueRoute::default() }))
     };
     let mut test_run = begin();
-    test_run.shard = test_run.shard.with_routing(Routing::new(|| true, lookup));
+    test_run.shard = test_run.shard.with_routing(Routing::new(lookup));
     let queue = version("1").queue("q");
     let poller = Poller { request_id: "poll".into(), queue, ..Poller::default() };
     let done = api::RespondWorkflowTaskCompletedRequest {

@@ -22,7 +22,6 @@ use everspan_shard::{
 use everspan_types::{
     Error, Result, RunId,
     rpc::{RPCS, RpcSubject},
-    wire::PROTOCOL,
 };
 use prost::Message;
 use uuid::Uuid;
@@ -148,7 +147,7 @@ impl Leader {
     /// A request as its node sends it first.
     fn first_attempt(&self, call: Call) -> Request {
         let mut request = self.request(&workflow_id(call.rpc().subject), call);
-        request.identify(self.now, PROTOCOL, Uuid::new_v4);
+        request.identify(self.now, Uuid::new_v4);
         request
     }
 
@@ -342,7 +341,7 @@ fn retry_after_retention_period_returns_outcome_unknown() {
         leader.replica.shard = leader.replica.shard.with_view(PlainView::with_retention(kept));
         let mut request = leader.request("w", start("late").into_call());
         request.deadline = leader.now + kept * 2;
-        request.identify(leader.now, PROTOCOL, Uuid::now_v7);
+        request.identify(leader.now, Uuid::now_v7);
         leader.now = leader.now + delay;
         let again = leader.send(next_attempt(&request));
         assert_eq!(matches!(again, Err(Error::OutcomeUnknown)), is_unknown, "{again:?}");

@@ -4,13 +4,12 @@
 
 use bytes::Bytes;
 use everspan_proto::workflowservice as api;
-use everspan_shard::{CallId, Outcome, PlainView, Shard, call::ShardCall, unseal_rows};
-use everspan_types::wire::SEALED_HISTORIES;
+use everspan_shard::{CallId, Outcome, call::ShardCall, unseal_rows};
 
 use crate::common::{RUN, TestRun, execution};
 
-fn open_run(set_up: impl FnOnce(Shard) -> Shard) -> TestRun {
-    let mut test_run = TestRun::begin(Default::default(), set_up);
+fn open_run() -> TestRun {
+    let mut test_run = TestRun::begin(Default::default(), |shard| shard);
     for _ in 0..12 {
         test_run.decide(Vec::new());
         let signal = api::SignalWorkflowExecutionRequest {
@@ -39,12 +38,15 @@ fn terminate(test_run: TestRun) -> TestRun {
     close(test_run, api::TerminateWorkflowExecutionRequest::default())
 }
 
+/// The second has the rows that the first had before it closed, and the row of its last event.
 fn sealed_and_plain() -> [TestRun; 2] {
-    [true, false].map(|may_compress| {
-        terminate(open_run(|shard| {
-            shard.with_view(PlainView { may_compress, ..PlainView::default() })
-        }))
-    })
+    let (open, sealed) = (open_run(), terminate(open_run()));
+    let (mut plain, mut out) = (terminate(open_run()), Outcome::default());
+    out.batch.ops.extend(rows(&plain).into_iter().map(|(key, _)| (key, None)));
+    let all = rows(&open).into_iter().chain(original_rows(&sealed).pop());
+    out.batch.ops.extend(all.map(|(key, row)| (key, Some(row))));
+    plain.commit(out);
+    [sealed, plain]
 }
 
 fn rows(test_run: &TestRun) -> Vec<(Bytes, Bytes)> {
@@ -89,16 +91,8 @@ fn history_packed_into_larger_rows_gives_same_reads_and_resets_as_plain_history(
 }
 
 #[test]
-fn history_rows_are_not_packed_together_while_cluster_has_older_nodes() {
-    let test_run = terminate(open_run(|shard| {
-        shard.with_view(PlainView::with_protocol(|| SEALED_HISTORIES - 1))
-    }));
-    assert_eq!(rows(&test_run), original_rows(&test_run));
-}
-
-#[test]
 fn deleting_run_with_plain_or_packed_history_leaves_no_history_rows() {
-    for test_run in [open_run(|shard| shard), terminate(open_run(|shard| shard))] {
+    for test_run in [open_run(), terminate(open_run())] {
         assert!(rows(&close(test_run, api::DeleteWorkflowExecutionRequest::default())).is_empty());
     }
 }
@@ -106,7 +100,7 @@ fn deleting_run_with_plain_or_packed_history_leaves_no_history_rows() {
 #[test]
 fn history_rows_are_not_packed_together_if_one_is_missing_or_damaged() {
     for damage in [None, Some(Bytes::from_static(&[0x0a, 0x7f])), Some(Bytes::new())] {
-        let (mut test_run, mut out) = (open_run(|shard| shard), Outcome::default());
+        let (mut test_run, mut out) = (open_run(), Outcome::default());
         out.batch.set(rows(&test_run)[5].0.clone(), damage);
         test_run.commit(out);
         let before = rows(&test_run);
@@ -116,7 +110,7 @@ fn history_rows_are_not_packed_together_if_one_is_missing_or_damaged() {
 
 #[test]
 fn damaged_row_of_packed_history_fails_to_decode() {
-    let (key, row) = rows(&terminate(open_run(|shard| shard))).remove(1);
+    let (key, row) = rows(&terminate(open_run())).remove(1);
     for at in 1..row.len() {
         let mut flipped = row.to_vec();
         flipped[at] ^= 1;

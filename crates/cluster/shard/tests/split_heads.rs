@@ -2,28 +2,20 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU8, Ordering},
-};
-
 use everspan_execution::State;
 use everspan_proto::{
     common::{Memo, Payload},
     workflowservice as api,
 };
-use everspan_shard::{CallId, PlainView, call::ShardCall};
-use everspan_types::wire::SPLIT_HEADS;
+use everspan_shard::{CallId, call::ShardCall};
 
 use crate::common::{RUN, TestRun, execution};
 
-fn begin(memo_bytes: usize, protocol: Arc<AtomicU8>) -> TestRun {
+fn begin(memo_bytes: usize) -> TestRun {
     let note = Payload { data: vec![7; memo_bytes].into(), ..Payload::default() };
     let memo = Some(Memo { fields: [("note".into(), note)].into() });
     let request = api::StartWorkflowExecutionRequest { memo, ..Default::default() };
-    TestRun::begin(request, |shard| {
-        shard.with_view(PlainView::with_protocol(move || protocol.load(Ordering::Relaxed)))
-    })
+    TestRun::begin(request, |shard| shard)
 }
 
 /// Returns the bytes that the call logs.
@@ -60,7 +52,7 @@ fn is_split(test_run: &TestRun) -> bool {
 
 #[test]
 fn signal_does_not_rewrite_the_memo_to_the_log() {
-    let [mut small, mut large] = [0, 30_000].map(|n| begin(n, Arc::new(SPLIT_HEADS.into())));
+    let [mut small, mut large] = [0, 30_000].map(begin);
     assert!(signal(&mut large) <= signal(&mut small));
     large.run = large.shard.store.load_any(RUN).unwrap().unwrap();
     assert!(signal(&mut large) <= signal(&mut small));
@@ -70,23 +62,11 @@ fn signal_does_not_rewrite_the_memo_to_the_log() {
 
 #[test]
 fn small_run_record_is_split_after_many_changes_and_merged_at_close() {
-    let mut test_run = begin(0, Arc::new(SPLIT_HEADS.into()));
+    let mut test_run = begin(0);
     assert!(!is_split(&test_run));
     let bytes: Vec<_> = (0..10).map(|_| signal(&mut test_run)).collect();
     assert!(is_split(&test_run) && bytes[9] < bytes[0]);
     test_run.run = test_run.shard.store.load_any(RUN).unwrap().unwrap();
     change(&mut test_run, api::TerminateWorkflowExecutionRequest::default());
     assert!(!is_split(&test_run));
-}
-
-/// A node that has just started may know only an older protocol.
-#[test]
-fn run_record_is_split_only_while_protocol_supports_it() {
-    let protocol = Arc::new(AtomicU8::new(SPLIT_HEADS - 1));
-    let mut test_run = begin(30_000, protocol.clone());
-    for spoken in [SPLIT_HEADS - 1, SPLIT_HEADS, SPLIT_HEADS - 1, SPLIT_HEADS] {
-        protocol.store(spoken, Ordering::Relaxed);
-        signal(&mut test_run);
-        assert_eq!(is_split(&test_run), spoken == SPLIT_HEADS);
-    }
 }

@@ -2,14 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU8, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everspan_execution::message::Message;
@@ -21,7 +14,7 @@ use everspan_shard::{
     message::{Input, SelfMessage, ShardRequest},
 };
 use everspan_storage::{Batch, MemStore};
-use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time, wire::NAMESPACE_TURNS};
+use everspan_types::{Error, NamespaceId, Result, RunId, ShardId, Time};
 use proptest::{collection::vec, prelude::*};
 use uuid::Uuid;
 
@@ -89,15 +82,14 @@ fn timers_of_suspended_namespace_do_not_fire() {
 }
 
 impl Leader {
-    fn with_protocol(protocol: impl Fn() -> u8 + Send + Sync + 'static) -> Self {
+    fn without_checkpoints() -> Self {
         let options = ReplicaOptions {
             checkpoint_every: SECOND * 86_400,
             checkpoint_bytes: 1 << 30,
             table_bytes_max: 1 << 30,
             ..OPTIONS
         };
-        let view = PlainView::with_protocol(protocol);
-        Self::on(Arc::<MemStore>::default(), options, |shard| shard.with_view(view))
+        Self::on(Arc::<MemStore>::default(), options, |shard| shard)
     }
 
     /// Starts the next run, from 1 on. Its workflow ID is that number.
@@ -133,8 +125,8 @@ impl Leader {
     }
 
     /// A leader with a message to each of these namespaces, 1 to 3, in its outbox. Their sequences begin at 1.
-    fn with_messages(protocol: u8, namespaces: &[u8]) -> Self {
-        let (mut leader, mut batch) = (Self::with_protocol(move || protocol), Batch::default());
+    fn with_messages(namespaces: &[u8]) -> Self {
+        let (mut leader, mut batch) = (Self::without_checkpoints(), Batch::default());
         let runs = [1, 2, 3].map(|of| leader.start_in(of, 3_600));
         for (sequence, of) in (1_u64..).zip(namespaces) {
             let run = runs[usize::from(*of) - 1];
@@ -168,7 +160,7 @@ impl Leader {
 
 #[test]
 fn timer_burst_is_throttled_by_checkpoints_without_delaying_other_namespace() {
-    let mut leader = Leader::with_protocol(|| NAMESPACE_TURNS);
+    let mut leader = Leader::without_checkpoints();
     // More than a lane keeps in memory.
     let crowd: Vec<_> = (0..1_100).map(|_| leader.start_in(1, 1)).collect();
     let neighbour = leader.start_in(2, 3);
@@ -190,11 +182,17 @@ fn timer_burst_is_throttled_by_checkpoints_without_delaying_other_namespace() {
 #[test]
 fn timers_in_old_and_new_key_formats_fire_and_leave_no_rows() {
     for has_new_leader in [false, true] {
-        let protocol = Arc::new(AtomicU8::new(NAMESPACE_TURNS - 1));
-        let spoken = protocol.clone();
-        let mut leader = Leader::with_protocol(move || spoken.load(Relaxed));
+        let mut leader = Leader::without_checkpoints();
         let [first, third] = [1, 300].map(|timeout| leader.start_in(1, timeout));
-        protocol.store(NAMESPACE_TURNS, Relaxed);
+        // The keys of release 0.4.0 have no namespace.
+        let mut batch = Batch::default();
+        for (key, row) in leader.replica.shard.store.table.scan(b"T", b"U", 2, false).unwrap() {
+            batch.put([b"t", &key[17..]].concat(), row);
+            batch.delete(key);
+        }
+        leader.changes += 1;
+        leader.replica.shard.store.table.apply(leader.changes, batch);
+        leader.fail_over();
         let [second, fourth] = [2, 400].map(|timeout| leader.start_in(1, timeout));
         assert_eq!((leader.rows(b't'), leader.rows(b'T')), (2, 2));
         if has_new_leader {
@@ -206,18 +204,15 @@ fn timers_in_old_and_new_key_formats_fire_and_leave_no_rows() {
 }
 
 #[test]
-fn message_overtakes_backlog_of_other_namespace_only_in_new_protocol() {
-    let namespaces = [vec![1; 2_000], vec![2]].concat();
-    for (protocol, early) in [(NAMESPACE_TURNS, &[2_001][..]), (NAMESPACE_TURNS - 1, &[])] {
-        let mut leader = Leader::with_messages(protocol, &namespaces);
-        assert!(leader.deliver());
-        assert_eq!(&leader.received[256..], early);
-    }
+fn message_overtakes_backlog_of_other_namespace() {
+    let mut leader = Leader::with_messages(&[vec![1; 2_000], vec![2]].concat());
+    assert!(leader.deliver());
+    assert_eq!(&leader.received[256..], [2_001]);
 }
 
 #[test]
 fn message_backlog_gets_one_delivery_per_checkpoint_while_memory_tables_are_full() {
-    let mut leader = Leader::with_messages(NAMESPACE_TURNS, &[1; 12_000]);
+    let mut leader = Leader::with_messages(&[1; 12_000]);
     leader.driver.tables = Fill::Full;
     assert!(leader.deliver() && !leader.deliver());
     leader.write_checkpoint();
@@ -254,7 +249,7 @@ proptest! {
         faults in vec((0..8, 1..512_usize), 0..10),
     ) {
         let namespaces: Vec<_> = bursts.iter().flat_map(|(of, count)| vec![*of; *count]).collect();
-        let mut leader = Leader::with_messages(NAMESPACE_TURNS, &namespaces);
+        let mut leader = Leader::with_messages( &namespaces);
         let (mut faults, mut late) = (faults.into_iter(), Vec::new());
         while let Some(mut delivery) = leader.delivery.take() {
             let (fault, message_count) = faults.next().unwrap_or((9, 0));

@@ -4,25 +4,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
-
 use everspan_proto::{
     common::{Payload, Payloads, WorkflowExecution, WorkflowType},
     workflowservice as api,
 };
 use everspan_shard::{
-    Admission, CallId, CallRoute, KeptState, ListEpochs, Outcome, PlainView, RunKey, Shard,
-    StartParams,
+    Admission, CallId, CallRoute, KeptState, ListEpochs, Outcome, RunKey, Shard, StartParams,
     call::{Call, ShardCall},
     start_run,
 };
-use everspan_types::{
-    NamespaceId, RunId, Usage,
-    wire::{PROTOCOL, PROTOCOL_OLDEST},
-};
+use everspan_types::{NamespaceId, RunId, Usage};
 use everspan_visibility::{CountCursor, Counts, Query};
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -65,17 +56,15 @@ fn id(of: u8) -> String {
 }
 
 impl UsageModel {
-    /// A shard whose node counts once `is_on`.
-    fn new(is_on: &Arc<AtomicBool>) -> Self {
-        let (shard, is_on) = (empty_shard(), is_on.clone());
-        let protocol =
-            move || if is_on.load(Ordering::Relaxed) { PROTOCOL } else { PROTOCOL_OLDEST };
-        let spoken = protocol.clone();
-        let admission = Admission::new(move || spoken() == PROTOCOL, |_, _, _| Ok(()));
-        let mut shard =
-            shard.with_admission(admission).with_view(PlainView::with_protocol(protocol));
+    fn new() -> Self {
+        let mut shard = empty_shard();
         shard.load_totals();
         Self { shard, runs: 0, reported: Usage::default(), keeps_totals: true }
+    }
+
+    /// A shard whose changes are stored as by a release without totals.
+    fn without_totals() -> Self {
+        Self { keeps_totals: false, ..Self::new() }
     }
 
     /// Switches to another release on the same data, with this epoch of totals.
@@ -243,7 +232,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn stored_usage_counters_match_the_runs_after_any_changes(steps in prop::collection::vec(step(), 1..60)) {
-        let mut model = UsageModel::new(&Arc::new(AtomicBool::new(true)));
+        let mut model = UsageModel::new();
         for step in steps {
             model.take(step);
             model.check();
@@ -256,14 +245,12 @@ proptest! {
         before in prop::collection::vec(step(), 1..40),
         after in prop::collection::vec(step(), 1..40),
     ) {
-        let is_on = Arc::new(AtomicBool::new(false));
-        let mut model = UsageModel::new(&is_on);
+        let mut model = UsageModel::without_totals();
         before.into_iter().for_each(|step| model.take(step));
-        prop_assert!(model.shard.compare_usage().unwrap().0.is_empty(), "others could not read it");
-        prop_assert!(model.shard.store.table.scan(b"L", b"M", 1, false).unwrap().is_empty(), "nor keep it");
+        prop_assert!(model.shard.store.table.scan(b"L", b"M", 1, false).unwrap().is_empty());
         prop_assert!(model.shard.store.table.scan(b"X", b"Z", 1, false).unwrap().is_empty());
         prop_assert!(model.shard.store.table.scan(b"x", b"z", 1, false).unwrap().is_empty());
-        is_on.store(true, Ordering::Relaxed);
+        let mut model = model.change_release(0, true);
         for step in after {
             model.take(step);
             (0..3).for_each(|of| model.check_starts(namespace(of)));
@@ -277,7 +264,7 @@ proptest! {
 /// The earlier release changes executions but not their totals.
 #[test]
 fn usage_counters_are_rebuilt_after_downgrade_and_upgrade() {
-    let mut model = UsageModel::new(&Arc::new(AtomicBool::new(true))).change_release(1, true);
+    let mut model = UsageModel::new().change_release(1, true);
     let steps = |model: &mut UsageModel, of: std::ops::Range<u8>| {
         of.for_each(|n| [Step::Start(n), Step::Signal(n)].into_iter().for_each(|s| model.take(s)));
         model.take(Step::Terminate(1));
@@ -302,8 +289,7 @@ fn usage_counters_are_rebuilt_after_downgrade_and_upgrade() {
 /// Counting takes more than one step.
 #[test]
 fn usage_counters_stay_exact_when_runs_start_during_incremental_recount() {
-    let is_on = Arc::new(AtomicBool::new(false));
-    let mut model = UsageModel::new(&is_on);
+    let mut model = UsageModel::without_totals();
     let start = |model: &mut UsageModel, n: u128| {
         let call = workflow(&format!("many-{n}")).into_call();
         let (namespace, new_run) = (namespace(1), RunId(Uuid::from_u128(n)));
@@ -312,7 +298,7 @@ fn usage_counters_stay_exact_when_runs_start_during_incremental_recount() {
         model.write(outcome, true);
     };
     (1..=1_200).for_each(|n| start(&mut model, n * 10));
-    is_on.store(true, Ordering::Relaxed);
+    let mut model = model.change_release(0, true);
     let mut steps = 0;
     while !model.count() {
         // Changes runs before and after the position of the count.

@@ -1,6 +1,6 @@
 //! Checks for settings that contradict each other.
 
-use everspan_types::wire::{PROTOCOL, PROTOCOL_OLDEST};
+use everspan_types::wire::{PREVIOUS_RELEASE, PROTOCOL, PROTOCOL_OLDEST};
 
 use super::{Cluster, Config};
 
@@ -15,7 +15,11 @@ impl Cluster {
     fn conflict(&self) -> Option<(&'static str, String)> {
         let ids = self.node_ids();
         if self.speaks() < PROTOCOL_OLDEST {
-            let what = format!("this release speaks protocols {PROTOCOL_OLDEST} to {PROTOCOL}");
+            let what = format!(
+                "this release speaks protocols {PROTOCOL_OLDEST} to {PROTOCOL}, so it can go back only to \
+                 {PREVIOUS_RELEASE}. From an older release, first upgrade all nodes to {PREVIOUS_RELEASE}. Or stop all \
+                 nodes, and start them with this release and without the setting"
+            );
             return Some(("cluster.protocol_max", what));
         }
         if self.replicas.is_multiple_of(2) {

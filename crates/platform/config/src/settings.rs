@@ -358,7 +358,7 @@ settings! {
         /// Newest protocol that the node speaks with other nodes. 0: the newest that this release knows. All nodes
         /// use the newest protocol that every node speaks. From then on, no node can be downgraded to a release
         /// without it. To be able to roll back during a trial of a new release, set the protocol that
-        /// `everspan cluster status` shows.
+        /// `everspan cluster status` shows. The minimum is 17.
         protocol_max: u8 = 0, in 0..=i128::from(PROTOCOL);
         /// How long a shard must be idle, in milliseconds, before it sleeps. The replicas of a sleeping shard
         /// send nothing, and the next call wakes it. 0: shards never sleep.
@@ -522,8 +522,7 @@ settings! {
     /// The database, the log, and the memory that they use.
     storage: Storage {
         /// Database engine: "sqlite", "sled" or "auto". "auto" and "sqlite" irreversibly convert an old data
-        /// directory from sled to SQLite at the next start. "auto" postpones that while cluster.protocol_max allows a
-        /// downgrade to release 0.1. Sled can lose data in a power failure.
+        /// directory from sled to SQLite at the next start. Sled can lose data in a power failure.
         engine: StorageEngine = StorageEngine(None);
         /// Size of the database's cache in memory, in bytes. Capped at 1/12 of node.memory_bytes.
         cache_bytes: u64 = 256 << 20, in MIB..=1024 * GIB;

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use everspan_objects::{ObjectStore, StoreError, StoreOptions};
-use everspan_types::wire::CLUSTER_ROLES;
 
 use super::{Config, environment};
 
@@ -74,14 +73,6 @@ impl Config {
         }
         if (1..LEASE_MS_MIN).contains(&self.backup.lease_ms.as_millis()) {
             return Some(("backup.lease_ms", format!("it must be 0, or at least {LEASE_MS_MIN}")));
-        }
-        let is_held_back = !self.cluster.is_set() && self.cluster.speaks() < CLUSTER_ROLES;
-        if is_held_back && self.store_url().is_some() {
-            let what = format!(
-                "a single node with backup.to or standby.of needs protocol {CLUSTER_ROLES}, and cannot go back to \
-                 an earlier release"
-            );
-            return Some(("cluster.protocol_max", what));
         }
         if self
             .archive

@@ -1,7 +1,7 @@
 //! Reads files of dynamic configuration: YAML with anchors and merge keys, but without tags.
 //!
-//! Startup fails if aliases expand the file beyond twice its length plus 128 KiB. A malformed value, a tag, an unknown
-//! alias or nesting deeper than 32 prevents startup only if the key maps to a setting; otherwise it causes a warning.
+//! Startup fails if aliases expand the file beyond twice its length plus 128 KiB. Malformed YAML always does. A tag, an
+//! unknown alias or nesting deeper than 32 prevents startup only if the key maps to a setting; otherwise it causes a warning.
 
 use std::{
     cell::Cell,
@@ -34,36 +34,6 @@ type Parsed<T = Value> = Result<T, YamlError>;
 
 /// The entries of a file that is a map. An error within one value leaves the others readable.
 pub(crate) fn entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
-    match well_formed_entries(text) {
-        Err(error @ YamlError::Syntax(_)) => separate_entries(text, error).ok_or(error),
-        parsed => parsed,
-    }
-}
-
-/// Reads a malformed file key by key. Release 0.4 starts with tabs for indentation, and with errors under ignored keys.
-fn separate_entries(text: &str, error: YamlError) -> Option<Vec<(String, Parsed)>> {
-    let lines = text.lines().zip(1..);
-    let lines = lines.map(|(line, n)| (line.len() - line.trim_start().len(), line.trim(), n));
-    let is_empty = |line: &str| matches!(line, "" | "---" | "...") || line.starts_with('#');
-    let lines: Vec<_> = lines.filter(|(_, line, _)| !is_empty(line)).collect();
-    let (left, mut all) = (lines.first()?.0, Vec::new());
-    for entry in lines.chunk_by(|_, next| next.0 > left || next.1.starts_with(['-', ']', '}'])) {
-        let (key, _) =
-            entry[0].1.split_once(':').filter(|(key, _)| !key.starts_with(['-', '[', '{']))?;
-        let text: String =
-            entry.iter().map(|(indent, line, _)| " ".repeat(*indent) + line + "\n").collect();
-        let value = well_formed_entries(&text).and_then(|mut one| one.pop().ok_or(error)?.1);
-        let value = value.map_err(|own| match own {
-            YamlError::Syntax(line) => YamlError::Syntax(entry[line.clamp(1, entry.len()) - 1].2),
-            // An anchor may be under another key.
-            _ => error,
-        });
-        all.push((key.trim_matches([' ', '"', '\'']).to_owned(), value));
-    }
-    Some(all)
-}
-
-fn well_formed_entries(text: &str) -> Parsed<Vec<(String, Parsed)>> {
     let (tree, mut all) = (YamlTree::parse(text)?, Vec::new());
     for &document in &tree.documents {
         let is_empty = matches!(tree.nodes[document].event.scalar(), Some(("~", _)));
@@ -209,13 +179,6 @@ mod tests {
             assert_eq!(read(text), Err(YamlError::Syntax(2)), "{text}");
         }
         assert_eq!(read("a:\n  - *b"), Err(YamlError::UnknownAnchor(2)));
-    }
-
-    #[test]
-    fn lenient_yaml_accepted_by_release_0_4_still_parses() {
-        let all = entries("a: b: 'c\n'd':\n\t- value: 1\n").unwrap_or_default();
-        let d = ("d".to_owned(), Ok(json!([{"value": 1}])));
-        assert_eq!(all, [("a".to_owned(), Err(YamlError::Syntax(1))), d]);
     }
 
     #[test]

@@ -29,7 +29,7 @@ mod reads;
 mod step;
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -54,7 +54,7 @@ pub struct SegmentedStore {
     store: Arc<dyn Store>,
     keys: RandomKeys,
     sizes: SegmentSizes,
-    is_allowed: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
+    is_allowed: AtomicBool,
     /// What readers need of each shard that this process has used.
     shards: RwLock<HashMap<ShardId, Arc<ShardSegments>>>,
     /// Locked during each change. Readers never wait for it.
@@ -77,23 +77,23 @@ impl std::fmt::Debug for SegmentedStore {
 }
 
 impl SegmentedStore {
-    /// Wraps a store. It reads existing segments, but begins none before [`SegmentedStore::allow_when`].
+    /// Wraps a store. It reads existing segments, but begins none before [`SegmentedStore::allow_segments`].
     #[must_use]
     pub fn new(store: Arc<dyn Store>, keys: RandomKeys, sizes: SegmentSizes) -> Self {
         Self {
             store,
             keys,
             sizes,
-            is_allowed: OnceLock::new(),
+            is_allowed: AtomicBool::new(false),
             shards: RwLock::default(),
             writers: Mutex::default(),
             is_in_doubt: AtomicBool::new(false),
         }
     }
 
-    /// Lets shards begin segments once `is_allowed` returns true. Releases before 0.8.0 cannot open the database then.
-    pub fn allow_when(&self, is_allowed: impl Fn() -> bool + Send + Sync + 'static) {
-        let _ = self.is_allowed.set(Box::new(is_allowed));
+    /// Lets shards begin segments. Releases before 0.8.0 cannot open the database then.
+    pub fn allow_segments(&self) {
+        self.is_allowed.store(true, Ordering::Release);
     }
 
     /// The number of segments of a shard, and the number of changes in them.
@@ -107,7 +107,7 @@ impl SegmentedStore {
 
     fn may_begin_segments(&self) -> bool {
         self.store.segment_support() != SegmentSupport::None
-            && self.is_allowed.get().is_some_and(|is_allowed| is_allowed())
+            && self.is_allowed.load(Ordering::Acquire)
     }
 
     fn shard(&self, id: ShardId) -> Result<Arc<ShardSegments>> {

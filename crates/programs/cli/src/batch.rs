@@ -174,7 +174,7 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
     out.json(&json.finish())
 }
 
-/// None from other servers and earlier releases.
+/// None from a Temporal server.
 async fn details(session: &Session<'_>, job: &JobFlag) -> Option<BatchJobDetails> {
     let (namespace, job_id) = (session.namespace(), job.job_id.clone());
     let request = session.with_headers(DescribeBatchJobRequest { namespace, job_id });

@@ -21,10 +21,8 @@ use everspan_rpcs::counts::NamespaceContents;
 use everspan_types::{
     duration, expected_duration, link_template,
     retention::{
-        COMPLETED_KEY, COMPLETED_OFF, CONFIRMED_FEATURE, NEEDS_UPGRADE, RETENTION_HINT, Retention,
-        parse_completed,
+        COMPLETED_KEY, COMPLETED_OFF, CONFIRMED_FEATURE, RETENTION_HINT, Retention, parse_completed,
     },
-    wire,
 };
 use tonic::{Code, metadata::MetadataValue};
 
@@ -41,8 +39,8 @@ use crate::{
     retention::{ApiClient, Counter, RETENTION_DEFAULT, expired_runs, periods},
 };
 
-/// Longest wait for the protocol of a cluster.
-const PROTOCOL_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Longest wait to learn whether a server is Everspan.
+const SERVER_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags of `everspan namespace`.
 #[derive(Debug, Args)]
@@ -205,20 +203,17 @@ fn duration_entry(text: &str) -> Result<(String, String), String> {
 }
 
 impl SettingFlags {
-    /// Other servers and earlier releases would store the retention of completed runs without applying it.
+    /// Other servers would store the retention of completed runs without applying it.
     async fn check_supported(&self, admin: &mut Client) -> Result<(), String> {
         if self.info().data.get(COMPLETED_KEY).is_none_or(|text| text == COMPLETED_OFF) {
             return Ok(());
         }
         let reply = admin.get_cluster(GetClusterRequest { allow_single_node: true });
-        match tokio::time::timeout(PROTOCOL_WAIT_MAX, reply).await {
-            Ok(Ok(reply)) if reply.get_ref().protocol < u32::from(wire::COMPLETED_RETENTION) => {
-                Err(format!("{NEEDS_UPGRADE}, and remove cluster.protocol_max if it is set"))
-            }
+        match tokio::time::timeout(SERVER_CHECK_TIMEOUT, reply).await {
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
                 Err("this server does not support a retention for completed runs".into())
             }
-            // A tenant may not read the cluster's state. An upgraded node checks the request itself.
+            // A tenant may not read the cluster's state. Only Everspan denies that request.
             _ => Ok(()),
         }
     }

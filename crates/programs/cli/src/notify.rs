@@ -27,7 +27,7 @@ pub(crate) enum NotifyCommand {
         #[arg(long, value_name = "EVENTS", default_value = "failed,timed-out,stuck")]
         on: String,
         /// Only for workflows that match this filter, as in `workflow list`
-        #[arg(long, short = 'q', alias = "filter", value_name = "FILTER")]
+        #[arg(long, short = 'q', value_name = "FILTER")]
         query: Option<String>,
         /// webhook or slack [default: slack for hooks.slack.com, or else webhook]
         #[arg(long)]

@@ -72,9 +72,6 @@ async fn command(args: &StuckArgs) -> Result<ExitCode, String> {
     let request =
         ListStuckRequest { namespace: args.namespace.name(), workflow_id, ..Default::default() };
     let found = client.list_stuck(request).await.map_err(user_message)?.into_inner();
-    if args.workflow_id.is_some() && found.workflow_id.is_empty() {
-        return Err("the node runs release 0.5.0 or earlier; omit --workflow-id".into());
-    }
     let namespace = args.namespace.name();
     let descendants = match &args.workflow_id {
         Some(id) => Descendants::check(client, workflows, &namespace, id).await,
@@ -132,16 +129,13 @@ fn format_causes(
     for group in &found.groups {
         let count =
             if group.count == 0 { "?".into() } else { about(group.count, group.is_estimate) };
-        // Nodes of earlier releases send neither a message nor an age.
-        let has_age = group.count > 0 && !group.message.is_empty();
-        let age = has_age.then(|| rough(Duration::from_secs(group.seconds)));
-        add(&row(&count, &age.unwrap_or_default()), &sentence(group));
+        let age = (group.count > 0).then(|| rough(Duration::from_secs(group.seconds)));
+        add(&row(&count, &age.unwrap_or_default()), &group.message);
     }
     if found.others > 0 {
         add(&row(&found.others.to_string(), ""), "Other causes");
     }
     let sum = found.groups.iter().map(|group| group.count).sum::<u64>() + found.others;
-    // Nodes of earlier releases send no total.
     if (1..sum).contains(&found.total) {
         let total = about(found.total, found.is_estimate);
         add("In all: ", &format!("{total}, since some executions have several causes"));
@@ -160,7 +154,7 @@ fn format_causes(
     }
     let listed = found.groups.iter().chain(&found.warnings);
     for group in listed.filter(|group| has_filters && !group.filter.is_empty()) {
-        out += &format!("\n{}", wrap_text("", &escape(&sentence(group)), width));
+        out += &format!("\n{}", wrap_text("", &escape(&group.message), width));
         // A script gets each filter on one line.
         out += &filter_lines(&escape(&group.filter), terminal_width.map_or(usize::MAX, |_| width));
     }
@@ -304,19 +298,6 @@ fn advice(found: &StuckExecutions, args: &StuckArgs, terminal_width: Option<usiz
 
 fn about(count: u64, is_estimate: bool) -> String {
     format!("{}{count}", if is_estimate { "about " } else { "" })
-}
-
-fn sentence(group: &StuckGroup) -> String {
-    let StuckGroup { cause, subject, detail, message, .. } = group;
-    let why = if detail.is_empty() { String::new() } else { format!(": {detail}") };
-    match cause.as_str() {
-        _ if !message.is_empty() => message.clone(),
-        "no_worker" => format!("No worker polls queue {subject}"),
-        "activity_fails" => format!("{subject} fails{why}"),
-        "code_fails" => format!("Workflow code of {subject} fails{why}"),
-        "no_leader" => format!("Shard {subject} has no leader"),
-        other => format!("{other} {subject}{why}"),
-    }
 }
 
 /// The columns that a text takes at most. Characters from the first wide one on count twice.

@@ -175,7 +175,7 @@ fn format_traffic(traffic: &Traffic, namespace: Option<&str>, width: Option<usiz
         false => format!("Traffic in {} in the last minute\n", scope("all namespaces")),
     };
     for node in &traffic.missing_nodes {
-        out += &format!("Not counted: node {node}, which is down or runs an earlier release\n");
+        out += &format!("Not counted: node {node}, which does not respond\n");
     }
     let lists = [
         (&traffic.namespaces, "WRITTEN", None),
@@ -250,7 +250,7 @@ mod tests {
             format_traffic(&traffic, Some("shop"), None).lines().collect::<Vec<_>>(),
             [
                 "Traffic in the namespace shop in the last minute",
-                "Not counted: node 3, which is down or runs an earlier release",
+                "Not counted: node 3, which does not respond",
                 "",
                 "  CALLS  WRITTEN  NAMESPACE",
                 "  12000   9.5 MB  shop",

@@ -3,13 +3,8 @@
 use everspan_admin_api::{
     ConcurrencyLimit, ListConcurrencyLimitsRequest, SetConcurrencyLimitRequest,
 };
-use everspan_types::concurrency::{RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
 
-use crate::{
-    error::{Error, Result},
-    migration::Migration,
-    remote::Remote,
-};
+use crate::{error::Result, migration::Migration, remote::Remote};
 
 impl Migration {
     /// Creates the limits whose scopes the namespace lacks here, and adds a line for each to `made`.
@@ -23,9 +18,6 @@ impl Migration {
         if has_namespace && !missing.is_empty() {
             let own = self.concurrency_limits(&self.to).await?;
             missing.retain(|limit| own.iter().all(|other| other.scope != limit.scope));
-        }
-        if has_namespace || !is_plan {
-            check_supported(&self.to, &self.namespace, &missing).await?;
         }
         for limit in missing {
             made.push(format!("concurrency limit {} of the old server", limit.number));
@@ -47,34 +39,6 @@ impl Migration {
             listed => Ok(listed?.limits),
         }
     }
-}
-
-/// Fails if a server cannot have these limits. A node before release 0.6.0 would ignore the fields that it lacks.
-pub(crate) async fn check_supported(
-    remote: &Remote,
-    namespace: &str,
-    limits: &[ConcurrencyLimit],
-) -> Result<()> {
-    let needs_rates = |limit: &ConcurrencyLimit| {
-        let has_type = limit.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
-        has_type || limit.has_rates() || limit.keep_newest
-    };
-    if !limits.iter().any(needs_rates) {
-        return Ok(());
-    }
-    let request =
-        ListConcurrencyLimitsRequest { namespace: namespace.into(), ..Default::default() };
-    let server = remote.list_concurrency_limits(request).await?;
-    let needs_several =
-        |limit: &ConcurrencyLimit| copy_of(limit.clone(), namespace).needs_several_rates();
-    let reason = if !server.supports_rates {
-        RATES_UNSUPPORTED
-    } else if !server.supports_several_rates && limits.iter().any(needs_several) {
-        SEVERAL_RATES_UNSUPPORTED
-    } else {
-        return Ok(());
-    };
-    Err(Error::Invalid(format!("cannot copy the concurrency limits: {reason}")))
 }
 
 /// The request that gives a namespace the same limit.

@@ -1,7 +1,6 @@
 //! Lists of runs, and their filters.
 
 use bytes::Bytes;
-use everspan_admin_api::{ImportOrder, ImportStage};
 use everspan_execution::state::import::DIVISION;
 use everspan_history::Standstill;
 use everspan_proto::{
@@ -9,9 +8,8 @@ use everspan_proto::{
 };
 use everspan_types::filter::quote;
 use futures::{StreamExt, stream};
-use uuid::Uuid;
 
-use crate::{error::Result, remote::Remote, target::Target};
+use crate::{error::Result, remote::Remote};
 
 /// Runs on a page of a list.
 const PAGE: i32 = 200;
@@ -99,7 +97,7 @@ async fn walk(
         let (listed, next) = page(remote, namespace, query, token).await?;
         let mut runs = Vec::new();
         for info in listed {
-            if copies == CopyRule::Skip && is_inactive_copy(remote, namespace, &info).await {
+            if copies == CopyRule::Skip && Standstill::of(&info) == Some(Standstill::InactiveCopy) {
                 skipped += 1;
             } else {
                 runs.extend(info.execution);
@@ -111,19 +109,6 @@ async fn walk(
             return Ok(skipped);
         }
     }
-}
-
-async fn is_inactive_copy(remote: &Remote, namespace: &str, info: &WorkflowExecutionInfo) -> bool {
-    if Standstill::of(info) == Some(Standstill::InactiveCopy) {
-        return true;
-    }
-    // Release 0.4.0 tells the mode only to an admin. Its copies of files have derived IDs.
-    let is_derived = |id: &str| Uuid::parse_str(id).is_ok_and(|id| id.get_version_num() == 5);
-    let Some(run) = info.execution.as_ref().filter(|run| is_derived(&run.run_id)) else {
-        return false;
-    };
-    let server = Target { remote, namespace, source: "" };
-    server.order(run, ImportOrder::Look).await.is_ok_and(|run| run.stage() == ImportStage::Copy)
 }
 
 /// Calls `visit` for each open run that a user's filter matches. Returns the number of skipped copies.

@@ -329,7 +329,7 @@ async fn poll<T>(attempt: impl AsyncFn() -> Result<Option<T>>) -> Result<Option<
     }
 }
 
-/// True if a server does not import schedules: it is no Everspan, is an earlier release, or denies it to the caller.
+/// True if a server does not import schedules: it is no Everspan, or denies it to the caller.
 fn lacks_steps(error: &Error) -> bool {
     error.is_unsupported() || matches!(error, Error::Call { code: Code::FailedPrecondition, .. })
 }

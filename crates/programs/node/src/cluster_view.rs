@@ -9,11 +9,11 @@ use everspan_shard::{
 };
 use everspan_types::{
     NamespaceId, RunId, ShardId, Time, notification::NotifyOn, retention::Retention,
-    size_limits::SizeOverrides, wire,
+    size_limits::SizeOverrides,
 };
 use uuid::Uuid;
 
-use crate::{compression::CompressionPermit, suspensions::MetaCatchUp, traces};
+use crate::{suspensions::MetaCatchUp, traces};
 
 /// Answers from this node's latest copy of the meta group's state.
 pub(crate) struct LiveClusterView {
@@ -21,7 +21,6 @@ pub(crate) struct LiveClusterView {
     pub(crate) routes: Routes,
     pub(crate) peers: Peers,
     pub(crate) catch_up: MetaCatchUp,
-    pub(crate) compression: CompressionPermit,
     pub(crate) notifications_max: u64,
 }
 
@@ -35,10 +34,7 @@ impl ClusterView for LiveClusterView {
         let (snapshot, now) = (self.meta.snapshot(), now());
         let expires = expiry::is_allowed(now) && !snapshot.is_just_restored(namespace, now);
         let own = snapshot.kept_for(namespace).filter(|_| expires)?;
-        let kept = snapshot.delayed_retention(namespace, now).map_or(own, |(kept, _)| kept);
-        // A node of an earlier release stores the setting like any other data, but does not apply it.
-        let completed = kept.completed.filter(|_| self.protocol() >= wire::COMPLETED_RETENTION);
-        Some(Retention { completed, ..kept })
+        Some(snapshot.delayed_retention(namespace, now).map_or(own, |(kept, _)| kept))
     }
 
     fn size_overrides(&self, namespace: NamespaceId) -> SizeOverrides {
@@ -79,10 +75,6 @@ impl ClusterView for LiveClusterView {
 
     fn notifications_max(&self) -> u64 {
         self.notifications_max
-    }
-
-    fn may_compress(&self) -> bool {
-        self.compression.is_granted()
     }
 
     fn freeze_order(&self) -> FreezeOrder {

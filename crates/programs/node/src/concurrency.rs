@@ -106,7 +106,7 @@ async fn create(meta: &MetaHandle, namespaces: &[String], limits: &[DeclaredLimi
         let Ok(namespace) = meta.snapshot().namespace(name) else { continue };
         for DeclaredLimit { scope, permits, rates, keeps_newest } in limits {
             if meta.snapshot().concurrency_limit(namespace.id, scope).is_none() {
-                let action = ConcurrencyAction::from(LimitSettings {
+                let action = ConcurrencyAction::Change(LimitSettings {
                     permits: Some(PermitCount::from(*permits)),
                     rates: Some(rates.clone()).filter(|rates| !rates.is_empty()),
                     keeps_newest: keeps_newest.then_some(true),

@@ -79,20 +79,6 @@ impl PendingRecovery {
     }
 }
 
-/// Raises a directory's format to [`FORMAT_NEWEST`].
-#[derive(Debug)]
-pub(crate) struct FormatUpgrade {
-    path: PathBuf,
-    identity: Identity,
-}
-
-impl FormatUpgrade {
-    /// The new format is on disk once this succeeds.
-    pub(crate) fn write(&self) -> io::Result<()> {
-        write_identity(&self.path, &self.identity)
-    }
-}
-
 /// A temporary directory for the data directories of child processes. If this process is killed, the next ephemeral
 /// server removes it.
 #[derive(Debug)]
@@ -319,12 +305,6 @@ impl DataDir {
     #[must_use]
     pub fn identity(&self) -> &Identity {
         &self.identity
-    }
-
-    /// `None` if the directory had the newest format when it was opened.
-    pub(crate) fn format_upgrade(&self) -> Option<FormatUpgrade> {
-        let identity = Identity { format: FORMAT_NEWEST, ..self.identity.clone() };
-        (identity != self.identity).then(|| FormatUpgrade { path: self.path.clone(), identity })
     }
 
     /// Generations of the derived rows in the directory.

@@ -5,7 +5,7 @@ use std::{io::Write, path::PathBuf, sync::Arc, time::Duration};
 use everspan_admin::faults;
 use everspan_peers::{DelaySample, HealthMonitor, Peers, SlowCause};
 use everspan_replication::Handle;
-use everspan_types::{Time, wire::SLOW_NODES};
+use everspan_types::Time;
 use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,
@@ -83,9 +83,6 @@ pub(crate) async fn follow(
     loop {
         let due = Instant::now() + SAMPLE_INTERVAL;
         sleep(SAMPLE_INTERVAL).await;
-        if peers.protocol() < SLOW_NODES {
-            continue;
-        }
         let processor = std::mem::take(&mut *oversleep.lock());
         let sample = DelaySample { disk: probe.take_delay(), processor, queueing: due.elapsed() };
         let others = peers.watched_health();

@@ -16,7 +16,6 @@ mod authentication;
 mod clocks;
 mod cluster;
 mod cluster_view;
-mod compression;
 mod concurrency;
 mod crash_loop;
 pub mod data_dir;

@@ -25,54 +25,12 @@ use everspan_config::{Log, LogFormat};
 const QUIET: &str =
     "actix_http=off,actix_server=warn,h2=warn,object_store=warn,raft_engine=warn,sled=warn";
 
-/// Targets of earlier releases, and those that have their lines now.
-const RENAMED: &[(&str, &[&str])] = &[
-    ("everspan_backup::continuous::bases", &["everspan_backup::continuous::snapshots"]),
-    ("everspan_peers::line", &["everspan_peers::connection"]),
-    ("everspan_node::patrol", &["everspan_node::integrity_check"]),
-    ("everspan_server::patrol", &["everspan_node::integrity_check"]),
-    ("everspan_node::twins", &["everspan_node::duplicate_processes"]),
-    ("everspan_server::twins", &["everspan_node::duplicate_processes"]),
-    ("everspan_shard::mail", &["everspan_shard::messages"]),
-    ("everspan_shard::shard::gates", &["everspan_shard::gates"]),
-    ("everspan_shard::shard::wait_sweep", &["everspan_shard::wait_checks"]),
-    (
-        "everspan_shard::shard",
-        &[
-            "everspan_shard::shard",
-            "everspan_shard::alarm",
-            "everspan_shard::gates",
-            "everspan_shard::messages",
-            "everspan_shard::store",
-            "everspan_shard::summaries",
-            "everspan_shard::wait_checks",
-        ],
-    ),
-    ("everspan_page", &["everspan_web"]),
-    ("everspan_server::admin", &["everspan_admin::service"]),
-    ("everspan_server::backup", &["everspan_backup"]),
-    ("everspan_server::run", &["everspan_node::serve"]),
-    ("everspan_server", &["everspan_admin", "everspan_backup", "everspan_dev", "everspan_node"]),
-];
-
-/// A filter in which the directives for targets of earlier releases have their effect.
-fn with_renamed_crates(filter: &str) -> String {
-    let renamed = |directive: &str| {
-        let (rest, now) =
-            RENAMED.iter().find_map(|(old, now)| Some((directive.strip_prefix(old)?, now)))?;
-        Some(now.iter().map(|target| format!("{target}{rest}")).collect::<Vec<_>>().join(","))
-    };
-    let directives = filter.split(',').map(|one| renamed(one).unwrap_or_else(|| one.to_owned()));
-    directives.collect::<Vec<_>>().join(",")
-}
-
 /// Starts logging, and sends the spans of traces to `tracer`. Only the first call in a process has an effect.
 pub(crate) fn init(log: &Log, tracer: Option<SdkTracer>) {
     // Lines within a traced call have its trace ID, whatever the level.
     let spans = if tracer.is_some() { LevelFilter::INFO } else { LevelFilter::OFF };
     // The configuration has already validated the filter.
-    let filter =
-        format!("{QUIET},{},{TRACE_TARGET}={spans}", with_renamed_crates(log.level.as_str()));
+    let filter = format!("{QUIET},{},{TRACE_TARGET}={spans}", log.level.as_str());
     let filter = EnvFilter::new(filter);
     let is_terminal = stderr().is_terminal();
     let is_json = match log.format {
@@ -134,23 +92,5 @@ impl Visit for MessageText {
         if field.name() == "message" {
             self.0 = format!("{value:?}");
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn log_filters_with_old_module_names_map_to_current_ones() {
-        assert_eq!(
-            with_renamed_crates("warn,everspan_page::visit=debug,everspan_server::run=info"),
-            "warn,everspan_web::visit=debug,everspan_node::serve=info"
-        );
-        assert_eq!(
-            with_renamed_crates("everspan_shard::mail::outbox=debug,everspan_node::twins=off"),
-            "everspan_shard::messages::outbox=debug,everspan_node::duplicate_processes=off"
-        );
-        assert!(with_renamed_crates("everspan_server=off").contains("everspan_node=off"));
     }
 }

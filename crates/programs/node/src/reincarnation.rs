@@ -9,7 +9,7 @@ use everspan_config::Config;
 use everspan_meta::MetaHandle;
 use everspan_peers::{PeerListener, PeerOptions, Peers};
 use everspan_replication::Handle;
-use everspan_types::{Error, wire};
+use everspan_types::Error;
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 use uuid::Uuid;
@@ -105,13 +105,6 @@ pub(crate) async fn reincarnate(
 
 fn check_cluster(peers: &Peers, data: &DataDir) -> Result<(), &'static str> {
     let others = peers.statuses();
-    let mut protocols = others.values().map(|status| status.speaks).chain([peers.speaks()]);
-    if protocols.any(|speaks| speaks < wire::INCARNATIONS) {
-        return Err(
-            "it can rejoin without that data only once all nodes are upgraded. Until then, add a node with \
-             another ID, and remove this one",
-        );
-    }
     let mut ids = others.values().map(|status| &status.founded).filter(|id| !id.is_empty());
     if data.cluster_id().is_some_and(|own| ids.any(|id| *id != own)) {
         return Err("the other nodes belong to another cluster of the same name");

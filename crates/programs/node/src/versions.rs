@@ -3,17 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use everspan_meta::MetaHandle;
-use everspan_peers::Peers;
 use everspan_shard::Shards;
-use everspan_types::{Routing, wire::VERSIONS};
+use everspan_types::Routing;
 
 /// Delay of the second audit of gates after a change of routes. A run's node may learn of it later than its gate's.
 const SECOND_AUDIT_AFTER: Duration = Duration::from_secs(30);
 
 /// Looks up the routing in the cluster's deployments.
-pub(crate) fn routing(meta: MetaHandle, peers: Peers) -> Routing {
-    let is_on = move || peers.protocol() >= VERSIONS;
-    Routing::new(is_on, move |queue| meta.snapshot().route(queue).cloned())
+pub(crate) fn routing(meta: MetaHandle) -> Routing {
+    Routing::new(move |queue| meta.snapshot().route(queue).cloned())
 }
 
 /// Notifies the shards of task queues whose routing has changed, and of changed concurrency limits. Never returns.

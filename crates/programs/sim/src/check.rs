@@ -82,8 +82,8 @@ const RUN_AUDITS: &[(Check, RunAudit)] = &[
     (Check::Cancels, messages::cancels),
     (Check::ChildStarts, children::requested_once),
     (Check::ChildReports, children::reports),
-    (Check::ClosePolicies, children::close_policies),
-    (Check::Operations, operations::check),
+    (Check::ClosePolicies, |run, _, histories| children::close_policies(run, histories)),
+    (Check::Operations, |run, _, histories| operations::check(run, histories)),
     (Check::TaskOnce, attempts::numbers),
     (Check::Heartbeats, attempts::heartbeats),
 ];

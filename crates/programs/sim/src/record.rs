@@ -30,7 +30,6 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_shard::{
-    ResponseEncoding,
     call::{Reply, Request},
     message::ShardRequest,
 };
@@ -174,12 +173,8 @@ pub(crate) struct Observations {
     pub(crate) mirrors: Mirrors,
     /// Nodes that still run the previous release.
     pub(crate) old_nodes: BTreeSet<u64>,
-    /// The protocol of those nodes.
-    pub(crate) old_protocol: u8,
     /// The requests to shards whose responses are still to be encoded.
-    pub(crate) encoded_requests: BTreeMap<PeerRequestId, (ShardRequest, ResponseEncoding)>,
-    /// No node used protocol 13 later, by any clock.
-    pub(crate) old_protocol_until: Option<Time>,
+    pub(crate) encoded_requests: BTreeMap<PeerRequestId, ShardRequest>,
     /// The latest term in which each shard had a leader.
     pub(crate) terms: BTreeMap<u32, u64>,
     pub(crate) cuts: BackupCuts,
@@ -252,11 +247,6 @@ impl Observations {
     pub(crate) fn clock(&self, at: Time) -> Time {
         let ahead = self.jumps.iter().rev().find(|(since, _)| *since <= at);
         at + ahead.map_or(Duration::ZERO, |(_, ahead)| *ahead)
-    }
-
-    /// True if a node may have had protocol 13 when its clock showed this time.
-    pub(crate) fn is_before_upgrade(&self, node_time: Time) -> bool {
-        self.old_protocol_until.is_some_and(|until| node_time <= until)
     }
 
     pub(crate) fn is_waiting(&self, attempt: Attempt) -> bool {

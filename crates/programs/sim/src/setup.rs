@@ -28,10 +28,6 @@ pub(crate) const SETTLE_PERIOD: Duration = Duration::from_secs(60);
 pub(crate) const ACTIVITY_TYPE: &str = "simulated";
 /// A retention that is longer than any seed.
 pub(crate) const FOREVER: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The protocol of the previous release.
-pub(crate) const RELEASED_PROTOCOL: u8 = 15;
-/// The oldest protocol that a simulated upgrade starts from.
-pub(crate) const OLDEST_PROTOCOL: u8 = 13;
 
 /// How long the checks expect a closed run to stay. It does not call the rule that they check.
 pub(crate) fn expected_retention(retention: Retention, state: &State) -> Duration {
@@ -74,8 +70,6 @@ pub(crate) struct Setup {
     pub(crate) retention: Duration,
     /// If the nodes begin with an earlier protocol: the time until the last one is upgraded.
     pub(crate) upgrade: Option<Duration>,
-    /// The protocol that the upgrade starts from.
-    pub(crate) old_protocol: u8,
     /// Whether slots move between shards.
     pub(crate) moves_slots: bool,
     pub(crate) limits: Arc<Limits>,
@@ -153,7 +147,7 @@ pub(crate) struct Setup {
     pub(crate) limits_by_key: bool,
     /// Whether limits on workflows may keep only the newest run.
     pub(crate) debounces: bool,
-    /// Whether shards write random keys into tiny segments, once the protocol allows it.
+    /// Whether shards write random keys into tiny segments.
     pub(crate) has_segments: bool,
     /// True if the only limit is one on all activities, which never changes. Attempts last until they time out.
     pub(crate) limits_only_activities: bool,
@@ -259,7 +253,6 @@ impl Setup {
             drives: nodes > 1 && rng.chance(50),
             retention: if rng.chance(15) { rng.millis(5_000, 60_000) } else { FOREVER },
             upgrade: rng.chance(20).then(|| rng.millis(5_000, 40_000)),
-            old_protocol: OLDEST_PROTOCOL,
             has_zones: rng.chance(30),
             replace_after: rng.millis(1_000, 20_000),
             versions: if rng.chance(15) { 1 + rng.below(2) } else { 0 },

@@ -121,9 +121,7 @@ checks! {
     StrandedTasks,
 
     // Backups.
-    /// A full backup's cut loses and doubles no message.
-    CutMessages,
-    /// A cut by holding has the causes of its changes.
+    /// A cut has the causes of its changes.
     HeldCuts,
     /// A log report misses no visible change.
     Surveys,

@@ -46,7 +46,7 @@ use crate::{
     },
     rng::Rng,
     sched::{BEGIN, BackupEvent, NodeEvent, Scheduler, SimEvent},
-    setup::{Mutation, RELEASED_PROTOCOL, Setup},
+    setup::{Mutation, Setup},
     violation::{Check, Violation},
     worker::Workers,
 };
@@ -163,9 +163,6 @@ fn simulate(seed: u64, mutation: Option<Mutation>, keeps_lines: bool) -> Report 
     setup.has_rates |= mutation.is_none() && seed % 12 == 7;
     setup.has_segments = mutation.is_none() && seed % 7 < 3;
     setup.debounces |= mutation.is_none() && seed % 8 == 7;
-    if mutation.is_none() && seed % 5 < 3 {
-        setup.old_protocol = RELEASED_PROTOCOL - u8::from(seed % 5 == 2);
-    }
     if mutation.is_none() && seed % 16 == 6 {
         setup.any_lone_fault();
     }
@@ -200,7 +197,6 @@ impl Simulation {
         let workers = Workers::new(&setup, &mut sched);
         let mut record = Observations::new(setup.loss, setup.skew);
         record.old_nodes.extend(setup.nodes().into_iter().filter(|_| setup.upgrade.is_some()));
-        record.old_protocol = setup.old_protocol;
         record.has_versions = setup.versions > 0;
         let (polled, is_winding_down, is_over) = (BTreeMap::new(), false, false);
         let driver = PlacementDriver::new();

@@ -19,14 +19,13 @@ pub enum DrillKind {
     CutOff,
     /// They stop in good order, and start again.
     Stop,
-    /// Their links to this node are down. Since [`everspan_types::wire::SLOW_NODES`], like the next two.
+    /// Their links to this node are down.
     CutLink(u64),
     /// Their disks are slow.
     SlowDisk,
     /// Their connections stall again and again.
     Lossy,
-    /// They stop, set their data aside, and return as new incarnations. Since [`everspan_types::wire::INCARNATIONS`],
-    /// like the rest.
+    /// They stop, set their data aside, and return as new incarnations.
     EmptyDisk,
     /// They end without warning, and start again at once.
     Kill,
@@ -241,7 +240,7 @@ pub enum DrillPeerRequest {
     End(u64),
     /// Report the progress of the drill with this ID.
     Describe(u64),
-    /// Like `Describe`, with [`DrillPeerResponse::Measured`]. Since [`everspan_types::wire::SLOW_NODES`].
+    /// Like `Describe`, with [`DrillPeerResponse::Measured`].
     Measure(u64),
 }
 

@@ -46,7 +46,7 @@ type LatestVerdicts = tokio::sync::Mutex<Option<(Instant, Arc<Verdicts>)>>;
 /// Requests what the other nodes have seen of a namespace's workers.
 pub trait PeerSightings: std::fmt::Debug + Send + Sync {
     /// One entry for each other node, `None` if it does not respond. `None` altogether while nodes cannot be asked.
-    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>>;
+    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Vec<Option<NodeSightings>>>;
 
     /// Sends this node's report on some worker processes to each other node, and returns theirs. `None` stands for a
     /// node that does not respond or cannot be asked.
@@ -236,7 +236,7 @@ impl Diagnosis {
         Ok(verdicts)
     }
 
-    /// What the description of a workflow lacks; empty if there is no such run, or while older nodes cannot say.
+    /// What the description of a workflow lacks; empty if there is no such run.
     ///
     /// # Errors
     /// As for [`Self::run_verdicts`].
@@ -258,7 +258,7 @@ impl Diagnosis {
         }
     }
 
-    /// Everything about a workflow that has a limit. None if it is closed or missing, or while older nodes cannot say.
+    /// Everything about a workflow that has a limit. None if it is closed or missing.
     ///
     /// # Errors
     /// As for [`Self::run_verdicts`].
@@ -423,9 +423,9 @@ impl Diagnosis {
         Verdicts::new(facts, workers)
     }
 
-    /// What each node saw of a namespace's workers. Empty while nodes of earlier releases are there.
+    /// What each node saw of a namespace's workers.
     pub async fn all_sightings(&self, namespace: NamespaceId) -> Vec<Option<NodeSightings>> {
-        let Some(mut all) = self.peers.fetch(namespace).await else { return Vec::new() };
+        let mut all = self.peers.fetch(namespace).await;
         all.push(Some(self.sightings().of(now(), namespace)));
         all
     }

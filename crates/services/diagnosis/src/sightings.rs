@@ -55,7 +55,7 @@ impl WorkerSighting {
     }
 }
 
-/// What a node saw of the workers of one namespace. Since [`everspan_types::wire::VERDICTS`].
+/// What a node saw of the workers of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NodeSightings {
     /// When the node started, or its cluster began to take changes.

@@ -7,7 +7,7 @@ use everspan_meta::MetaHandle;
 use everspan_peers::NodeProblem;
 use everspan_proto::enums::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everspan_shard::{Admission, Routes, StartEffect, Tally};
-use everspan_types::{Error, LimitKind, Limits, NamespaceId, Time, Usage, wire::NAMESPACE_LIMITS};
+use everspan_types::{Error, LimitKind, Limits, NamespaceId, Time, Usage};
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 
@@ -93,9 +93,7 @@ pub fn check_disk_space(routes: &Routes) -> Result<(), Error> {
 #[must_use]
 pub fn admission(meta: MetaHandle, routes: Routes, limits: Arc<Limits>, tally: Tally) -> Admission {
     let starts = Mutex::new(StartLimiter::default());
-    let peers = routes.peers().clone();
-    let is_on = move || peers.protocol() >= NAMESPACE_LIMITS;
-    Admission::new(is_on, move |now, namespace, begins| {
+    Admission::new(move |now, namespace, begins| {
         check_disk_space(&routes)?;
         let snapshot = meta.snapshot();
         let limit = |kind| snapshot.limit(namespace, kind, &limits);

@@ -48,17 +48,11 @@ fn type_name(kind: ExecutionType) -> &'static str {
     }
 }
 
-/// Validates a request on its own. `is_supported` is true if every node can run a job for its type of executions.
+/// Validates a request on its own.
 ///
 /// # Errors
 /// `INVALID_ARGUMENT`.
-pub(crate) fn check(r: &StartBatchOperationRequest, is_supported: bool) -> Result<()> {
-    if let Some(operation) = r.operation.as_ref().filter(|_| !is_supported) {
-        return invalid(format!(
-            "The operation type {} is not supported for this namespace until all nodes run this release",
-            name(operation)
-        ));
-    }
+pub(crate) fn check(r: &StartBatchOperationRequest) -> Result<()> {
     // Clients still send deprecated fields.
     #[allow(deprecated)]
     let has_executions = !r.executions.is_empty();

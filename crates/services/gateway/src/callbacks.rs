@@ -17,16 +17,13 @@ const HEADER_MAX: usize = 8 << 10;
 pub(crate) struct CallbackRules<'a> {
     /// External addresses that callbacks may use.
     pub(crate) policy: &'a Policy,
-    /// True if every node supports external callbacks, and callbacks for this kind of execution.
-    pub(crate) is_known: bool,
 }
 
 impl CallbackRules<'_> {
     /// Checks the callbacks of a start request, and converts their header names to lower case.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` for more than 32 callbacks, a header over 8 KiB, or an address that is not allowed;
-    /// `FAILED_PRECONDITION` while some node runs a release without support for them.
+    /// `INVALID_ARGUMENT` for more than 32 callbacks, a header over 8 KiB, or an address that is not allowed.
     pub(crate) fn check_start(&self, callbacks: &mut [Callback]) -> Result<()> {
         if callbacks.len() > CALLBACKS_MAX {
             let what = format!("cannot attach more than {CALLBACKS_MAX} callbacks to an execution");
@@ -48,29 +45,7 @@ impl CallbackRules<'_> {
                 "invalid *update.Request: request_id is required when completion_callbacks are set",
             ));
         }
-        self.check_known()?;
         self.check_start(callbacks)
-    }
-
-    /// Checks the callbacks of an execution without a workflow.
-    ///
-    /// # Errors
-    /// As for a start.
-    pub(crate) fn check_standalone(&self, callbacks: &mut [Callback]) -> Result<()> {
-        if callbacks.is_empty() {
-            return Ok(());
-        }
-        self.check_known()?;
-        self.check_start(callbacks)
-    }
-
-    fn check_known(&self) -> Result<()> {
-        if self.is_known {
-            return Ok(());
-        }
-        Err(Error::FailedPrecondition(
-            "these callbacks are available once all nodes of the cluster run a release that has them".into(),
-        ))
     }
 
     fn check(&self, callback: &mut Callback) -> Result<()> {
@@ -115,8 +90,7 @@ impl CallbackRules<'_> {
         }
         let url = Url::parse(text).map_err(|e| Error::invalid(format!("invalid url: {e}")))?;
         let allowed = self.policy.check_url(&url);
-        allowed.map_err(|why| Error::invalid(format!("invalid url: {why}: {shown}")))?;
-        self.check_known()
+        allowed.map(drop).map_err(|why| Error::invalid(format!("invalid url: {why}: {shown}")))
     }
 }
 
@@ -131,12 +105,12 @@ mod tests {
 
     use super::*;
 
-    fn check(rules: &[&str], is_known: bool, url: &str) -> Result<()> {
+    fn check(rules: &[&str], url: &str) -> Result<()> {
         let policy = Policy::new(rules.iter().map(|rule| rule.parse().unwrap()).collect());
         let header = [("Token".to_owned(), "t".to_owned())].into();
         let nexus = callback::Nexus { url: url.into(), header };
         let mut callback = Callback { variant: Some(Variant::Nexus(nexus)), links: Vec::new() };
-        let rules = CallbackRules { policy: &policy, is_known };
+        let rules = CallbackRules { policy: &policy };
         rules.check_start(std::slice::from_mut(&mut callback))?;
         let Some(Variant::Nexus(nexus)) = callback.variant else { panic!() };
         assert_eq!(nexus.header["token"], "t");
@@ -145,7 +119,7 @@ mod tests {
 
     #[test]
     fn system_callback_url_is_always_allowed() {
-        assert_eq!(check(&[], false, SYSTEM_URL), Ok(()));
+        assert_eq!(check(&[], SYSTEM_URL), Ok(()));
     }
 
     #[test]
@@ -153,12 +127,11 @@ mod tests {
         let url = "https://example.com/done";
         let refused =
             format!("invalid url: url does not match any configured callback address: {url}");
-        assert_eq!(check(&[], true, url), Err(Error::invalid(refused)));
-        assert_eq!(check(&["example.com"], true, url), Ok(()));
-        assert!(matches!(check(&["example.com"], false, url), Err(Error::FailedPrecondition(_))));
-        assert!(check(&["*"], true, "http://example.com").is_err());
+        assert_eq!(check(&[], url), Err(Error::invalid(refused)));
+        assert_eq!(check(&["example.com"], url), Ok(()));
+        assert!(check(&["*"], "http://example.com").is_err());
         for url in ["ftp://example.com", "example.com", "https://", ""] {
-            assert!(check(&["*"], true, url).is_err(), "{url}");
+            assert!(check(&["*"], url).is_err(), "{url}");
         }
     }
 }

@@ -72,7 +72,6 @@ use everspan_shard::{
 use everspan_types::{
     Error, Limits, Result,
     rpc::{Request as _, RpcEffect, RpcSubject},
-    wire::OUTBOUND,
 };
 use everspan_worker_faults::FaultPlan;
 use parking_lot::Mutex;
@@ -330,14 +329,9 @@ impl Frontend {
         &self.inner.policy
     }
 
-    /// True if every node supports external callbacks and endpoints.
-    fn has_outbound(&self) -> bool {
-        self.inner.peers.may_send(OUTBOUND)
-    }
-
-    /// Rules for completion callbacks of workflows.
+    /// Rules for completion callbacks.
     pub(crate) fn callback_rules(&self) -> CallbackRules<'_> {
-        CallbackRules { policy: self.policy(), is_known: self.has_outbound() }
+        CallbackRules { policy: self.policy() }
     }
 
     pub(crate) fn meta(&self) -> &MetaHandle {

@@ -55,10 +55,9 @@ fn call_id(namespace: NamespaceId) -> RunId {
     RunId(uuid::Builder::from_custom_bytes(bytes).into_uuid())
 }
 
-/// True if the workers of a namespace may respond to a call. IDs of earlier releases are random, and name no namespace.
+/// True if the workers of a namespace may respond to a call.
 fn is_call_for(id: RunId, namespace: NamespaceId) -> bool {
-    id.0.get_version() == Some(uuid::Version::Random)
-        || id.0.as_bytes()[OF_NAMESPACE] == namespace.0.as_bytes()[OF_NAMESPACE]
+    id.0.as_bytes()[OF_NAMESPACE] == namespace.0.as_bytes()[OF_NAMESPACE]
 }
 
 struct WaitingCall {
@@ -373,7 +372,7 @@ mod tests {
         let [a, b] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         assert!(is_call_for(call_id(a), a) && !is_call_for(call_id(a), b));
         assert_ne!(call_id(a), call_id(a));
-        assert!(is_call_for(RunId(Uuid::new_v4()), a), "a node of an earlier release has it");
+        assert!(!is_call_for(RunId(Uuid::new_v4()), a));
     }
 
     #[test]

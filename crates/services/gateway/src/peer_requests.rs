@@ -18,14 +18,13 @@ pub(crate) enum FrontendRequest {
     Heartbeats(NamespaceId, Vec<Bytes>),
     /// A request about a Nexus call that waits on the other node.
     Calls(NexusCallRequest),
-    /// What the node saw of a namespace's workers: `NodeSightings`. Since [`everspan_types::wire::VERDICTS`].
+    /// What the node saw of a namespace's workers: `NodeSightings`.
     Sightings(NamespaceId),
-    /// What the sender saw of some worker processes. The response is the node's own report on them. Since
-    /// [`everspan_types::wire::WORKER_INSTANCES`].
+    /// What the sender saw of some worker processes. The response is the node's own report on them.
     Instances(NamespaceId, Tagged<InstanceReport>),
 }
 
-/// Requests about waiting Nexus calls. Used since protocol 4: see [`everspan_types::wire::OUTBOUND`].
+/// Requests about waiting Nexus calls.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NexusCallRequest {
     /// The poll with this request ID takes a call. The reply is the encoded task, or nothing.
@@ -43,12 +42,9 @@ const SIGHTINGS_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct OtherFrontends(pub(crate) Peers);
 
 impl PeerSightings for OtherFrontends {
-    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Option<Vec<Option<NodeSightings>>>> {
+    fn fetch(&self, namespace: NamespaceId) -> BoxFuture<'_, Vec<Option<NodeSightings>>> {
         let (peers, request) = (&self.0, wire::to_bytes(&FrontendRequest::Sightings(namespace)));
         Box::pin(async move {
-            if !peers.may_send(wire::VERDICTS) {
-                return None;
-            }
             let others: Vec<u64> =
                 peers.view().nodes().filter(|node| *node != peers.me()).collect();
             let responses = others.into_iter().map(|node| {
@@ -56,7 +52,7 @@ impl PeerSightings for OtherFrontends {
                     peers.request(node, Topic::Frontend, request.clone(), SIGHTINGS_WAIT);
                 async move { wire::from_bytes(&response.await.ok()?).ok() }
             });
-            Some(join_all(responses).await)
+            join_all(responses).await
         })
     }
 
@@ -69,9 +65,9 @@ impl PeerSightings for OtherFrontends {
         let request = wire::to_bytes(&FrontendRequest::Instances(namespace, Tagged(own)));
         let others: Vec<u64> = peers.view().nodes().filter(|node| *node != peers.me()).collect();
         Box::pin(join_all(others.into_iter().map(|node| {
-            let request = peers.may_send(wire::WORKER_INSTANCES).then(|| request.clone());
+            let request = request.clone();
             async move {
-                let response = peers.request(node, Topic::Frontend, request?, SIGHTINGS_WAIT).await;
+                let response = peers.request(node, Topic::Frontend, request, SIGHTINGS_WAIT).await;
                 wire::from_bytes(&response.ok()?).ok().map(|Tagged(report)| report)
             }
         })))

@@ -8,7 +8,6 @@ use everspan_shard::Shards;
 use everspan_types::{
     NamespaceId, Result,
     concurrency::{ConcurrencyLimits, ConcurrencyState, HOLD_LEASE},
-    wire::PROVISIONAL_PERMITS,
 };
 use futures::future::join_all;
 use tracing::{debug, info};
@@ -56,8 +55,7 @@ pub(crate) async fn activate_limits(meta: MetaHandle, shards: Shards) {
     }
 }
 
-/// Removes the holds that no import renews. The meta group's leader does that, or any node while the leader may be of a
-/// release without holds. Never returns.
+/// Removes the holds that no import renews. The meta group's leader does that. Never returns.
 pub(crate) async fn expire_holds(meta: MetaHandle) {
     loop {
         let changed = meta.changed();
@@ -66,8 +64,7 @@ pub(crate) async fn expire_holds(meta: MetaHandle) {
             continue;
         }
         tokio::time::sleep(INTERVAL_MAX).await;
-        let is_in_charge = meta.leads() || meta.snapshot().protocol < PROVISIONAL_PERMITS;
-        if !is_in_charge || !meta.snapshot().mode().takes_changes() {
+        if !meta.leads() || !meta.snapshot().mode().takes_changes() {
             continue;
         }
         let all: Vec<_> = meta.snapshot().concurrency.values().cloned().collect();

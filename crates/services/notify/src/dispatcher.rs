@@ -47,7 +47,7 @@ impl Notifier {
             let changed = self.meta.changed();
             let before = std::mem::replace(&mut known, self.subscriptions());
             may_have_orphans |= before.keys().any(|id| !known.contains_key(id));
-            let leads = self.meta.leads_primary() && self.meta.knows_notifications();
+            let leads = self.meta.leads_primary();
             if !std::mem::replace(&mut has_led, leads) {
                 leads_since = Instant::now();
             }

@@ -15,7 +15,7 @@ use crate::handover::{HandoverStep, Handovers};
 /// Timeout of a sign-in request to another node. That node may have to ask the identity provider twice, for 10 s each.
 const ANSWER_MAX: Duration = Duration::from_secs(25);
 
-/// A request from another node's web UI. Used since protocol 9: see [`wire::SIGN_INS`].
+/// A request from another node's web UI.
 #[derive(Serialize, Deserialize)]
 enum WebPeerRequest {
     /// Renews a refresh token. The answer is a `Result<ProviderTokens, SignInError>`.
@@ -56,11 +56,6 @@ impl PageNodes {
         })
     }
 
-    /// True if all nodes support shared sign-in state. Until then, an older node may get the browser's next request.
-    pub(crate) fn are_current(&self) -> bool {
-        self.peers.may_send(wire::SIGN_INS)
-    }
-
     /// Renews a session at the one node that owns its refresh token, so that the provider sees the token once.
     pub(crate) async fn renew(
         &self,
@@ -69,7 +64,7 @@ impl PageNodes {
     ) -> Result<ProviderTokens, SignInError> {
         let (view, hash) = (self.peers.view(), everspan_openid::renewal_hash(refresh));
         let owners = (0..).map_while(|part| view.owner_of_part(hash, part)).take(view.count());
-        for node in owners.take_while(|node| self.are_current() && *node != self.peers.me()) {
+        for node in owners.take_while(|node| *node != self.peers.me()) {
             match self.request(node, &WebPeerRequest::Renew(refresh.to_owned())).await {
                 Ok(renewed) => return renewed,
                 // Other nodes turn to the same next owner.

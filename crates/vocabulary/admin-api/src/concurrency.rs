@@ -50,8 +50,7 @@ impl ConcurrencyLimit {
     /// The rates of each key without an override.
     #[must_use]
     pub fn start_rates(&self) -> StartRates {
-        // Release 0.6.0 sends only `rate`.
-        StartRate::read(if self.rates.is_empty() { self.rate.as_slice() } else { &self.rates })
+        StartRate::read(&self.rates)
     }
 
     /// The rates of one key.
@@ -99,22 +98,13 @@ impl ConcurrencyLimit {
 }
 
 impl SetConcurrencyLimitRequest {
-    /// Replaces the limit's rates, with the oldest fields that can.
+    /// Replaces the limit's rates.
     #[must_use]
     pub fn with_rates(self, rates: &StartRates) -> Self {
         match **rates {
             [] => Self { remove_rate: true, ..self },
-            [only] => Self { rate: Some(only.into()), ..self },
             _ => Self { rates: StartRate::all(rates), ..self },
         }
-    }
-
-    /// True if the request has fields that release 0.6.0 would ignore.
-    #[must_use]
-    pub fn needs_several_rates(&self) -> bool {
-        !(self.rates.is_empty()
-            && self.rate_overrides.is_empty()
-            && self.remove_rate_overrides.is_empty())
     }
 }
 

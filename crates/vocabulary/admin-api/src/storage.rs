@@ -40,15 +40,13 @@ pub struct StorageScan {
     largest_max: usize,
     /// The runs that were read.
     pub runs: u64,
-    /// Those of them without a size: open runs whose shard has a leader of release 0.7 or earlier.
-    pub unsized_runs: u64,
 }
 
 impl StorageScan {
     /// A scan that keeps the `largest_max` largest runs.
     #[must_use]
     pub fn new(largest_max: usize) -> Self {
-        Self { types: HashMap::new(), largest: Vec::new(), largest_max, runs: 0, unsized_runs: 0 }
+        Self { types: HashMap::new(), largest: Vec::new(), largest_max, runs: 0 }
     }
 
     /// The request for the first page of a namespace.
@@ -71,10 +69,8 @@ impl StorageScan {
             <[_; 5]>::try_from(page.decode_columns()?).ok()?;
         for row in 0..page.rows() {
             let text = |column: &TableColumn| column.text(row).unwrap_or_default().to_owned();
-            let bytes = sizes.integer(row).map(i64::unsigned_abs);
+            let bytes = sizes.integer(row).map_or(0, i64::unsigned_abs);
             self.runs += 1;
-            self.unsized_runs += u64::from(bytes.is_none());
-            let bytes = bytes.unwrap_or(0);
             let total = self.types.entry((namespace.to_owned(), text(&types))).or_default();
             total.runs += 1;
             total.open_runs += u64::from(matches!(statuses.text(row), Some("Running" | "Paused")));

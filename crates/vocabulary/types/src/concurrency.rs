@@ -25,12 +25,6 @@ pub const GATE_KEY_MAX: usize = 255;
 pub const HOLD_REASON: &str = "no limit grants a permit until an import has brought all holders";
 /// How long after its last change the server removes a hold.
 pub const HOLD_LEASE: Duration = Duration::from_secs(30);
-/// Why a server refuses the settings of protocol 15.
-pub const RATES_UNSUPPORTED: &str = "a limit with a rate, an activity type or \"keep newest\" needs protocol 15: \
-    upgrade all nodes to release 0.6.0 or later, and remove cluster.protocol_max if it is set";
-/// Why a server refuses the settings of protocol 16.
-pub const SEVERAL_RATES_UNSUPPORTED: &str = "a limit with several rates or with rates for single keys needs protocol 16: \
-    upgrade all nodes to release 0.7.0 or later, and remove cluster.protocol_max if it is set";
 
 /// What a concurrency limit counts. A namespace has at most one limit for each scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

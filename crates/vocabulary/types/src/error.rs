@@ -141,7 +141,7 @@ pub enum Error {
     /// worker sends all of them again.
     #[error("{0}")]
     PagesLost(String),
-    /// FAILED_PRECONDITION with `NamespaceInvalidStateFailure`; holds the name. Since [`wire::SOFT_DELETIONS`].
+    /// FAILED_PRECONDITION with `NamespaceInvalidStateFailure`; holds the name.
     #[error(
         "Namespace {0} has invalid state: SoftDeleted. Must be Registered. RestoreNamespace restores it."
     )]

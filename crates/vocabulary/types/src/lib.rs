@@ -13,7 +13,6 @@ pub mod failure;
 mod fair;
 pub mod filter;
 pub mod json_text;
-pub mod legacy;
 mod limits;
 pub mod link_template;
 pub mod lost_attempt;

@@ -184,7 +184,7 @@ pub enum LimitKind {
     OpenExecutions,
     /// Bytes of history.
     StoredBytes,
-    /// Bytes of one payload set. Like the next two, since [`crate::wire::NAMESPACE_SIZES`].
+    /// Bytes of one payload set.
     PayloadBytes,
     /// Bytes of one run's history.
     HistoryBytes,

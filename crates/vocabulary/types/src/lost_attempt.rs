@@ -1,7 +1,7 @@
 //! Requests that end the attempt of a lost worker, so that the next attempt starts at once.
 //!
 //! Such a request reports a failure by the activity's ID. The API has no field that names the attempt, so the identity
-//! carries the time of its start. Since [`crate::wire::LOST_ATTEMPTS`].
+//! carries the time of its start.
 
 use std::time::Duration;
 

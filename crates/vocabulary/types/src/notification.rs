@@ -1,5 +1,5 @@
 //! Subscriptions to the events of a namespace, and the messages about their queues in the shards. All of it is stored
-//! or sent between nodes, since [`crate::wire::NOTIFICATIONS`].
+//! or sent between nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -8,7 +8,7 @@ const NAME_MAX: usize = 255;
 /// Ends a name that was cut.
 const ELLIPSIS: &str = "…";
 
-/// An authenticated caller. Only credentials name it, never a field of a request. Since [`crate::wire::PRINCIPALS`].
+/// An authenticated caller. Only credentials name it, never a field of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
     /// How the caller proved its identity, such as `jwt`.

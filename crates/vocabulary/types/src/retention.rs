@@ -29,8 +29,6 @@ pub const COMPLETED_STATUSES: [Status; 2] = [Status::Completed, Status::Continue
 pub const SHORTENING_DELAY: Duration = Duration::from_secs(24 * 3_600);
 /// In the header `supported-features` of an UpdateNamespace request: its user has agreed to delete the expired runs now.
 pub const CONFIRMED_FEATURE: &str = "everspan-confirmed-retention";
-/// Why the entry is refused during an upgrade.
-pub const NEEDS_UPGRADE: &str = "a node of this cluster runs a release without a retention for completed runs: upgrade all nodes first";
 
 /// The retention periods of a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

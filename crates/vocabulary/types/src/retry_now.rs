@@ -1,8 +1,8 @@
 //! Requests that retry a run's failing workflow task and waiting activities immediately.
 //!
 //! The API has no such call, so it is an update of workflow options with a reserved path in its mask. That gives it the
-//! `write` role and a batch operation. Release 0.5.0 changes nothing for it: its gateways reject the path, and its shards
-//! respond with the run's options, which [`response`] never has.
+//! `write` role and a batch operation. Other servers change nothing for it: they reject the path, or respond
+//! with the run's options, which [`response`] never has.
 
 use everspan_proto::{
     batch::BatchOperationUpdateWorkflowExecutionOptions,
@@ -20,9 +20,9 @@ const PATH: &str = "everspan.retry_now";
 const WORKFLOW_TASK: &str = ".workflow_task";
 const ACTIVITY: &str = ".activity.";
 
-/// The error if the request reaches a node that does not support it.
-pub const UNSUPPORTED: &str = "an immediate retry needs an Everspan release after 0.5.0 on every node; finish the upgrade, \
-                               or wait for the automatic retry";
+/// The error if the server is not Everspan.
+pub const UNSUPPORTED: &str =
+    "only Everspan supports an immediate retry; wait for the automatic retry";
 
 /// What a request retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ pub fn is_retried(response: &UpdateWorkflowExecutionOptionsResponse) -> Option<b
     response.workflow_execution_options.is_none().then_some(response.update_time.is_some())
 }
 
-/// Replaces the error of a gateway that rejects the reserved path with [`UNSUPPORTED`]. It has no type to match on.
+/// Replaces the error of a server that rejects the reserved path with [`UNSUPPORTED`]. It has no type to match on.
 #[must_use]
 pub fn explain(error: &str) -> &str {
     if error.contains(&format!("invalid path \"{PATH}")) { UNSUPPORTED } else { error }

@@ -31,7 +31,7 @@ impl AttemptError {
     }
 }
 
-/// The errors of an activity's earlier attempts. Stored with its run, since [`crate::wire::ATTEMPT_ERRORS`].
+/// The errors of an activity's earlier attempts. Stored with its run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityErrors {
     pub scheduled_event_id: i64,

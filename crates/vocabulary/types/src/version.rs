@@ -186,31 +186,21 @@ fn share_of(workflow_id: &str) -> f64 {
 }
 
 type RouteLookup = dyn Fn(&QueueKey) -> Option<Arc<QueueRoute>> + Send + Sync;
-type VersioningCheck = dyn Fn() -> bool + Send + Sync;
 
 /// Looks up the current route of a queue.
 #[derive(Clone)]
 pub struct Routing {
-    is_on: Arc<VersioningCheck>,
     lookup: Arc<RouteLookup>,
 }
 
 impl Routing {
     /// Calls `lookup` each time, with the queue's plain name. `None` means that no versioned worker ever
-    /// polled the queue. Until `is_on`, nothing about versions may be stored, because other nodes could not
-    /// read it.
+    /// polled the queue.
     #[must_use]
     pub fn new(
-        is_on: impl Fn() -> bool + Send + Sync + 'static,
         lookup: impl Fn(&QueueKey) -> Option<Arc<QueueRoute>> + Send + Sync + 'static,
     ) -> Self {
-        Self { is_on: Arc::new(is_on), lookup: Arc::new(lookup) }
-    }
-
-    /// True if data about versions may be stored.
-    #[must_use]
-    pub fn is_on(&self) -> bool {
-        (self.is_on)()
+        Self { lookup: Arc::new(lookup) }
     }
 
     /// The route of a queue.
@@ -236,7 +226,7 @@ impl Routing {
 impl Default for Routing {
     /// No worker has a version.
     fn default() -> Self {
-        Self::new(|| true, |_| None)
+        Self::new(|_| None)
     }
 }
 

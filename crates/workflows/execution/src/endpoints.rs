@@ -31,11 +31,7 @@ pub enum EndpointQuery<'a> {
     Name(&'a str),
     /// The endpoint with this ID.
     Id(&'a str),
-    /// The endpoint for callbacks to external URLs. The lookup returns None as long as some node runs an older release,
-    /// which tells callback targets apart only by host.
-    Callbacks,
-    /// The namespace with this name, as the target of a cross-namespace command. The lookup returns None as long as
-    /// some node is too old to read runs with such commands.
+    /// The namespace with this name, as the target of a cross-namespace command.
     Namespace(&'a str),
 }
 

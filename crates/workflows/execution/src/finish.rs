@@ -28,9 +28,7 @@ impl Transaction<'_> {
         }
         // The server causes the rest, such as a termination for the size of the history.
         self.ctx.principal = None;
-        if self.ctx.indexes_priority {
-            self.state.index_priority();
-        }
+        self.state.index_priority();
         if self.state.is_standalone() {
             // The event that closes the activity also closes the execution. It belongs into the history.
             self.flush_buffer();

@@ -104,18 +104,16 @@ pub enum GateCall {
     /// Return one share of a permit; the last share releases it. The gate ignores a permit that is not held.
     ReleasePart(PermitPart),
     /// Describe a permit in full, and say whether to queue, hold or yield it. Replaces `Request` and most uses of
-    /// `Claim` since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// `Claim`.
     Declare(Box<Declaration>),
-    /// Release the relay's permit at this gate, if it has one here, and forward the relay to its next gate. Sent since
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// Release the relay's permit at this gate, if it has one here, and forward the relay to its next gate.
     Relay(Box<ReleaseRelay>),
-    /// Register a run as a debounce candidate: it replaces older candidates, and newer ones replace it. Sent since
-    /// [`everspan_types::wire::DEBOUNCE`].
+    /// Register a run as a debounce candidate: it replaces older candidates, and newer ones replace it.
     Announce(DebounceCandidate),
     /// The run is no longer a debounce candidate. The gate ignores a run that it does not know.
     Withdraw(RunId),
     /// A worker has started the work, which uses up its reservation under the rate limit. The gate ignores a permit
-    /// without a reservation. Sent since [`everspan_types::wire::RATE_LIMITS`].
+    /// without a reservation.
     Started(PermitId),
 }
 
@@ -186,8 +184,7 @@ pub enum PermitIntent {
     Requeue,
     /// Give the permit up for now, as with `Yield`, because no worker has taken the task.
     Standby,
-    /// Like `Yield`, but keep the reservation under the gate's rate limit until the next `Wait` or `Yield`. Sent since
-    /// [`everspan_types::wire::KEPT_STARTS`].
+    /// Like `Yield`, but keep the reservation under the gate's rate limit until the next `Wait` or `Yield`.
     KeepStart,
 }
 

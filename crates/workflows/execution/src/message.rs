@@ -170,8 +170,7 @@ pub enum Body {
         /// True if the calling workflow still had the Nexus operation, and accepted the completion.
         is_taken: bool,
     },
-    /// Start a run as the sender's child, which inherits the sender's worker version. Sent since protocol 4:
-    /// see [`everspan_types::wire::VERSIONS`].
+    /// Start a run as the sender's child, which inherits the sender's worker version.
     StartVersionedChild {
         /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
@@ -181,8 +180,7 @@ pub enum Body {
         /// The inherited version.
         inherited: InheritedVersion,
     },
-    /// Start a run as the sender's child, which inherits the time that the sender has skipped. Sent since protocol 5:
-    /// see [`everspan_types::wire::TIME_SKIPPING`].
+    /// Start a run as the sender's child, which inherits the time that the sender has skipped.
     StartChildAhead {
         /// The start request, with defaults filled in.
         #[serde(with = "proto_serde")]
@@ -195,14 +193,12 @@ pub enum Body {
         #[serde(with = "proto_serde")]
         time_skipping: TimeSkippingStatePropagation,
     },
-    /// The sender, a schedule, started this workflow on another server, and waits for its end. Sent since protocol
-    /// 10: see [`everspan_types::wire::SCHEDULE_IMPORTS`].
+    /// The sender, a schedule, started this workflow on another server, and waits for its end.
     WatchScheduled {
         /// First run of the workflow.
         first_run_id: RunId,
     },
-    /// A call to a gate (the queue of one concurrency-limit key) instead of a run. Sent since protocol 13, like the
-    /// next two variants: see [`everspan_types::wire::CONCURRENCY_LIMITS`].
+    /// A call to a gate (the queue of one concurrency-limit key) instead of a run.
     ToGate { gate: GateId, call: GateCall },
     /// One of the receiver's concurrency-limit permits was granted. A receiver that no longer has a record of that
     /// permit releases it.
@@ -214,14 +210,14 @@ pub enum Body {
     /// The namespace has a new concurrency limit: claim or request the permits that are missing.
     ReviewPermits,
     /// Tells a child under which concurrency limits its parent (the sender) or other ancestors now hold permits. The
-    /// child runs under those permits instead of requesting its own. Sent since protocol 13.
+    /// child runs under those permits instead of requesting its own.
     SharePermits {
         gates: Vec<GateId>,
         /// First run of the child; empty if the parent has not learned it yet.
         first_run_id: String,
     },
     /// Passes on a share of a closed ancestor's concurrency-limit permit, which is free once all shares are released.
-    /// The receiver divides it among its children, or releases it if it has none. Sent since protocol 13.
+    /// The receiver divides it among its children, or releases it if it has none.
     PassPermit {
         gate: GateId,
         part: PermitPart,
@@ -231,7 +227,7 @@ pub enum Body {
     /// Asks the receiving run to check that the children, requests and Nexus operations that it waits for still exist.
     /// The sender's event ID selects one of them; 0 selects all. The message comes from the receiver's own shard, or
     /// from a child that was just imported. If it names the receiving run after a data loss, it is a
-    /// [`crate::State::parent_check`]. Sent since protocol 14, like the next three variants: see [`crate::waits`].
+    /// [`crate::State::parent_check`]. See [`crate::waits`].
     CheckWaits {
         /// True if the cluster has lost executions or messages.
         is_after_loss: bool,
@@ -256,8 +252,7 @@ pub enum Body {
         /// True if the receiver knew that the child or operation had started.
         has_started: bool,
     },
-    /// One of the receiver's permit requests was queued at a concurrency limit instead of granted. Sent since protocol
-    /// 14, like the next two variants: see [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// One of the receiver's permit requests was queued at a concurrency limit instead of granted.
     Queued { gate: GateId, number: u64 },
     /// The ancestors from which the receiver, a child of the sender, may borrow permits.
     Lineage {
@@ -275,7 +270,7 @@ pub enum Body {
         is_first: bool,
     },
     /// Asks the receiver to report the state of one of its concurrency-limit permits again, so that the limit's record
-    /// can be checked. Sent since protocol 14, like the next variant: see [`everspan_types::wire::PERMIT_AUDITS`].
+    /// can be checked.
     CheckPermit {
         gate: GateId,
         number: u64,
@@ -292,13 +287,12 @@ pub enum Body {
         asked: RunId,
     },
     /// A release of several concurrency-limit permits, routed through the receiver. The receiver's shard forwards it to
-    /// the first limit on its list, whether or not the run exists. Sent since
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// the first limit on its list, whether or not the run exists.
     Relay(Box<ReleaseRelay>),
     /// Asks the receiver to give up its unused concurrency-limit permit sooner: others wait for it, and no worker took
-    /// a similar task. Sent since [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// a similar task.
     Hurry { gate: GateId, number: u64 },
-    /// Start a run as the child of a sender that has a parent itself. Sent since [`everspan_types::wire::ANCESTRIES`].
+    /// Start a run as the child of a sender that has a parent itself.
     StartDescendant {
         #[serde(with = "proto_serde")]
         request: Box<StartWorkflowExecutionRequest>,
@@ -310,14 +304,11 @@ pub enum Body {
         /// [`crate::State::ancestry`].
         ancestry: Vec<u64>,
     },
-    /// A step in a queued workflow's search for an ancestor that can lend it a concurrency-limit permit. Sent since
-    /// [`everspan_types::wire::PROVISIONAL_PERMITS`], because only a declaration starts a search.
+    /// A step in a queued workflow's search for an ancestor that can lend it a concurrency-limit permit.
     LenderSearch(LenderSearch),
-    /// Terminate the receiver in favor of a newer run, unless a worker has started it. Sent since
-    /// [`everspan_types::wire::DEBOUNCE`].
+    /// Terminate the receiver in favor of a newer run, unless a worker has started it.
     Replace { gate: GateId, successor: DebounceCandidate },
     /// A [`Body::Grant`] that also reserves a start under the rate limit, so the gate expects [`GateCall::Started`].
-    /// Sent since [`everspan_types::wire::RATE_LIMITS`].
     RatedGrant { gate: GateId, number: u64 },
 }
 

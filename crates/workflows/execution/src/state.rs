@@ -112,7 +112,7 @@ pub struct State {
     pub permits: Tracked<i64, Permits>,
     /// The workflow's ancestors below the root, nearest first, each as a hash of its first run ID. They are stored
     /// because a concurrency limit created later needs them, and those runs may be deleted by then. Empty for imported
-    /// runs, and for those from before [`everspan_types::wire::ANCESTRIES`].
+    /// runs, and for those from before release 0.5.0.
     pub ancestry: TrackedValue<Vec<u64>>,
     /// The debouncing limits and keys under which a newer run may replace this one, sorted.
     pub debounce_gates: TrackedValue<Vec<GateId>>,

@@ -35,12 +35,11 @@ pub enum FailingPart {
     Activity,
     /// The workflow's code.
     WorkflowCode,
-    /// A Nexus operation. Since [`everspan_types::wire::VERDICTS`].
+    /// A Nexus operation.
     Operation,
-    /// Updates: new ones are rejected because earlier ones do not complete. Since
-    /// [`everspan_types::wire::BLOCKED_UPDATES`].
+    /// Updates: new ones are rejected because earlier ones do not complete.
     Updates,
-    /// The server's own code, which panics on this run. Since [`everspan_types::wire::SUPERVISED_RUNS`].
+    /// The server's own code, which panics on this run.
     Server,
     /// An activity's task, which may never have reached its worker. Since [`everspan_types::wire::CONFIRMED_TASKS`].
     Task,

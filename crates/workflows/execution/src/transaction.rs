@@ -54,8 +54,6 @@ pub struct Ctx<'a> {
     pub concurrency: &'a KnownLimits,
     /// The authenticated caller that causes the change. Its events record it.
     pub principal: Option<&'a Principal>,
-    /// True if every node knows the search attributes of priorities. Older nodes would show them in descriptions.
-    pub indexes_priority: bool,
     /// The protocol that all nodes speak.
     pub protocol: u8,
 }

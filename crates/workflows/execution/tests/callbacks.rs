@@ -7,10 +7,11 @@ use std::time::Duration;
 use everspan_execution::{
     TaskChange,
     nexus::{
-        BlockReason, EndpointQuery, Endpoints, HandlerReply,
-        delivery::{callback_id, callbacks_endpoint, next_delivery, waiting_deliveries},
+        BlockReason, HandlerReply,
+        delivery::{callback_id, next_delivery, waiting_deliveries},
         handler_error,
     },
+    state::nexus::Phase,
 };
 use everspan_proto::{
     common::{Callback, callback},
@@ -24,7 +25,7 @@ use crate::common::test_run::TestRun;
 
 impl TestRun {
     /// A closed workflow with callbacks to outside addresses.
-    /// `names_targets` is false while a node runs an older release.
+    /// `names_targets` is false for requests that a release before 0.3 stored.
     fn with_callbacks(urls: &[&str], names_targets: bool) -> Self {
         let callback = |url: &&str| {
             let nexus = callback::Nexus { url: (*url).into(), ..Default::default() };
@@ -35,12 +36,14 @@ impl TestRun {
             ..Default::default()
         };
         let mut run = Self::new(request);
-        run.endpoints = Endpoints::new(move |query| {
-            (names_targets && matches!(query, EndpointQuery::Callbacks)).then(callbacks_endpoint)
-        });
         run.apply(|tx| {
             tx.terminate(&api::TerminateWorkflowExecutionRequest::default()).unwrap();
         });
+        for n in (0..urls.len() as u64).filter(|_| !names_targets) {
+            let request = &mut run.state.deliveries.get_mut(&n).unwrap().request;
+            let Phase::Offered { endpoint, .. } = &mut request.phase else { panic!() };
+            endpoint.id.clear();
+        }
         run
     }
 

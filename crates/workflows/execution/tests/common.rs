@@ -34,7 +34,6 @@ pub(crate) fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
         limits,
         retention: Retention::default(),
         principal: None,
-        indexes_priority: true,
         protocol: everspan_types::wire::PROTOCOL,
         concurrency,
         endpoints: &ENDPOINTS,

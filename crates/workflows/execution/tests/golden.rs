@@ -48,7 +48,6 @@ use everspan_proto::{
 use everspan_types::{
     NamespaceId, RunId, Sdk, Time, Version,
     golden::{RecordKind, Rows},
-    wire::ATTACHED_REQUESTS,
 };
 use uuid::Uuid;
 
@@ -255,8 +254,7 @@ fn golden_state_rows_encoding_is_unchanged() {
 fn golden_run_info_split_into_two_rows_encoding_is_unchanged() {
     let mut sample =
         State { info: Info { status: 1, transitions: 99, ..info() }, ..State::default() };
-    let rows =
-        sample.take_split_rows(everspan_types::wire::SPLIT_HEADS, &mut StoredDetails::default());
+    let rows = sample.take_split_rows(&mut StoredDetails::default());
     let rows: Rows = rows.into_iter().map(|(k, v)| (k, v.unwrap())).collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "split-head-rows");
     let read = |rows: &Rows| State::from_rows(rows.iter().map(|(k, v)| (&k[..], &v[..])));
@@ -316,8 +314,7 @@ fn golden_versioning_row_encoding_is_unchanged() {
 fn golden_external_payloads_row_encoding_is_unchanged() {
     let mut sample = State::default();
     *sample.external_payloads = ExternalPayloads { count: 300, bytes: 70_000 };
-    let mut rows = sample.take_changed_rows();
-    sample.take_changed_external_payloads(&mut rows);
+    let rows = sample.take_changed_rows();
     let rows: Rows = rows.into_iter().filter_map(|(k, v)| Some((k, v?))).collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "external-payloads-row");
     RecordKind { manifest_dir, name, version: VERSION }.check(&sample, &rows, |rows| {
@@ -354,20 +351,21 @@ fn golden_time_skipping_row_encoding_is_unchanged() {
     });
 }
 
-/// The row of a request that attached to a run, and the head row in which older protocols have it.
+/// The row of a request that attached to a run, and the head row in which release 0.2 stored it.
 #[test]
 fn golden_attached_request_rows_encoding_is_unchanged() {
     let attached = AttachedRequest { event_type: 60, event_id: 5 };
     let mut sample = State::default();
     sample.attached_requests.insert("start".into(), attached);
-    let old = sample.take_changed_rows_for(ATTACHED_REQUESTS - 1);
     let rows = sample.take_changed_rows().into_iter().filter_map(|(k, v)| Some((k, v?)));
     let rows: Rows = rows.collect();
     let (manifest_dir, name) = (env!("CARGO_MANIFEST_DIR"), "attached-request-rows");
     let read = |rows: &Rows| State::from_rows(rows.iter().map(|(k, v)| (&k[..], &v[..])));
     RecordKind { manifest_dir, name, version: VERSION }.check(&sample, &rows, read);
 
-    let old: Rows = old.into_iter().filter_map(|(k, v)| Some((k, v?))).collect();
+    let old =
+        everspan_types::golden::from_text(include_str!("golden/attached-request-in-head.hex"))
+            .unwrap();
     assert_eq!((old.len(), rows.len()), (1, 2));
     let mut read = read(&old).unwrap();
     assert_eq!(read, sample);

@@ -50,7 +50,6 @@ fn ctx(now: Time, limits: &Limits) -> Ctx<'_> {
         limits,
         retention: Retention::default(),
         principal: None,
-        indexes_priority: true,
         protocol: everspan_types::wire::PROTOCOL,
         concurrency,
         endpoints,

@@ -27,7 +27,7 @@ pub enum CountGroup {
     Status(i32),
     /// A namespace division. None for ordinary runs.
     Division(Option<String>),
-    /// A value of a keyword field. Empty for runs without one. Since [`everspan_types::wire::GROUPED_COUNTS`].
+    /// A value of a keyword field. Empty for runs without one.
     Keyword(String),
     /// This keyword and all later ones, which exceed the limit of groups.
     Rest(String),
@@ -60,8 +60,7 @@ impl CountGroup {
 pub type Counts = BTreeMap<Option<CountGroup>, i64>;
 
 impl Query {
-    /// True if the count has [`CountGroup::Keyword`]s. Nodes before [`everspan_types::wire::GROUPED_COUNTS`] cannot
-    /// read such a query.
+    /// True if the count has [`CountGroup::Keyword`]s.
     #[must_use]
     pub fn groups_by_keyword(&self) -> bool {
         matches!(self.grouping, Grouping::Keyword { .. })

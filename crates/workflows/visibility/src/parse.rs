@@ -23,7 +23,6 @@ pub(crate) enum Grouping {
     None,
     Status,
     Division,
-    /// Since [`everspan_types::wire::GROUPED_COUNTS`].
     Keyword {
         field: Field,
         /// The start of all values, which clients do not see.

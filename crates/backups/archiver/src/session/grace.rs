@@ -27,8 +27,6 @@ const PURGED_AT_ONCE: usize = 16 << 10;
 /// What the cluster wants of an archive. The default writes version 1, which has no grace period.
 #[derive(Clone, Debug, Default)]
 pub struct ArchivePolicy {
-    /// True if all nodes read version 2 of the format.
-    pub may_upgrade: bool,
     /// The namespace's name.
     pub namespace: String,
     pub namespace_id: String,
@@ -43,8 +41,9 @@ impl ArchiveSession {
         self.policy = policy;
     }
 
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.policy.may_upgrade || self.root.settings.is_some()
+    /// False until [`Self::set_policy`] names the namespace, unless the store has its settings.
+    fn has_settings(&self) -> bool {
+        !self.policy.namespace_id.is_empty() || self.root.settings.is_some()
     }
 
     pub(super) fn now_micros(&self) -> i64 {
@@ -80,7 +79,7 @@ impl ArchiveSession {
             retention_root: same.map_or(self.root.number + 1, |same| same.retention_root),
             delete_micros: None,
         };
-        (self.is_upgraded() && stored != Some(&new)).then_some(new)
+        (self.has_settings() && stored != Some(&new)).then_some(new)
     }
 
     /// True if [`Self::store_settings`] has something to do. It sends no request.
@@ -115,7 +114,7 @@ impl ArchiveSession {
         {
             return Err(super::WriteError::Foreign);
         }
-        if !claim.is_begun || !self.is_upgraded() {
+        if !claim.is_begun || !self.has_settings() {
             return Ok(true);
         }
         let stored = self.root.settings.clone().or_else(|| self.new_settings()).unwrap_or_default();

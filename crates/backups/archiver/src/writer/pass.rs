@@ -77,7 +77,6 @@ fn policy(cx: &WriterContext, archive: &NamespaceArchive) -> ArchivePolicy {
     let namespace = cx.meta.snapshot().by_id.get(&archive.namespace).map(|n| n.name.clone());
     ArchivePolicy {
         namespace_id: archive.namespace.to_string(),
-        may_upgrade: cx.meta.knows_erasures(),
         namespace: namespace.unwrap_or_default(),
         retention: archive.retention,
         grace_period: match everspan_clock::expiry::is_allowed(now()) {
@@ -273,11 +272,7 @@ impl NamespaceWriter {
         self.next_sweep = self.next_sweep.min(Instant::now() + SWEEP_DELAY);
         if let Some(session) = self.session.as_mut().filter(|_| error == WriteError::Overtaken) {
             let _ = session.withdraw().await;
-        } else if error.is_loss()
-            && !is_removed
-            && cx.meta.knows_erasures()
-            && archive.problem != error.to_string()
-        {
+        } else if error.is_loss() && !is_removed && archive.problem != error.to_string() {
             self.change(cx, ArchiveChange::Lost(error.to_string())).await;
         } else if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
             self.reported_at = Some(Instant::now());

@@ -19,7 +19,6 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) fn policy_on(day: u32) -> ArchivePolicy {
     ArchivePolicy {
         namespace_id: "first".into(),
-        may_upgrade: true,
         grace_period: 7 * DAY,
         now: Time::ZERO + day * DAY,
         ..ArchivePolicy::default()

@@ -154,8 +154,7 @@ impl Coordinator {
     /// The cluster's role, if this node should be writing the backup now.
     fn role(&self) -> Option<ClusterRole> {
         let placement = &self.context.placement;
-        let may_write =
-            placement.meta.leads() && placement.shards.can_hold() && !self.context.is_restoring();
+        let may_write = placement.meta.leads() && !self.context.is_restoring();
         self.context.writing_role().filter(|_| may_write)
     }
 

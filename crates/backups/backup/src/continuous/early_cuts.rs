@@ -18,7 +18,7 @@ pub(super) async fn request(context: Arc<Context>) {
     let bytes_max = context.options.kept_log_bytes_max as u64 / LIMIT_PARTS;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let writes = shards.can_hold() && context.writing_role().is_some();
+        let writes = context.writing_role().is_some();
         if !writes || shards.kept_log_bytes().await <= bytes_max {
             continue;
         }

@@ -27,11 +27,10 @@ pub(super) enum BackupPeerRequest {
     /// Asks for a restore point ahead of schedule, because the sender's log is filling up or the sender is stopping.
     /// Response: `()`.
     EarlyCut,
-    /// Asks the coordinator to take over the backup storage, unless the storage has a later epoch than this one. Since
-    /// [`everspan_types::wire::STORE_OWNERS`].
+    /// Asks the coordinator to take over the backup storage, unless the storage has a later epoch than this one.
     TakeOverEpoch(u64),
     /// Starts an integrity check of the node's database, unless the node already knows this ID. Response:
-    /// [`CheckReport`]. Since [`wire::STANDBY_CHECKS`].
+    /// [`CheckReport`].
     CheckRows(Option<Uuid>),
 }
 

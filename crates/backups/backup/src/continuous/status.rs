@@ -59,11 +59,10 @@ pub(super) async fn receive(context: &Context, known: Option<Freshness>) -> Node
 /// Tells all nodes how up to date the backup is, and merges what they know. Returns the total log bytes that the
 /// responding nodes keep for the backup.
 async fn exchange(context: &Context) -> u64 {
-    let Placement { peers, shards, .. } = &context.placement;
+    let Placement { peers, .. } = &context.placement;
     let own = receive(context, None).await;
     let request = BackupPeerRequest::Announce(own.freshness);
-    let others =
-        peers.statuses().into_keys().filter(|node| *node != peers.me() && shards.can_hold());
+    let others = peers.statuses().into_keys().filter(|node| *node != peers.me());
     let reports = others.map(|node| context.request::<NodeReport>(node, &request, REPORT_MAX));
     let mut kept = own.kept_log_bytes;
     for report in join_all(reports).await.into_iter().flatten() {
@@ -136,9 +135,7 @@ fn state(
 ) -> (&'static str, String) {
     let BackupStatus { role, shards, shards_with_base, .. } = status;
     let age_max = AGE_MAX.max(context.options.interval * AGE_ROUNDS_MAX);
-    if !context.placement.shards.can_hold() {
-        ("waiting-for-upgrade", "the backup begins once all nodes run this release".into())
-    } else if context.is_restoring() {
+    if context.is_restoring() {
         ("restoring", "the backup waits until the restore of this cluster is complete".into())
     } else if is_hand_over_overdue(&context.placement.meta.snapshot().role) {
         (

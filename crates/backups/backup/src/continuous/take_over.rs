@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_backup_format::NUMBER_MASK;
 use everspan_meta::{BlockCause, OtherCluster, StoreName};
 use everspan_placement::Placement;
-use everspan_types::{Error, Result, Time, wire::STORE_OWNERS};
+use everspan_types::{Error, Result, Time};
 use tokio::time::timeout;
 
 use super::{
@@ -225,12 +225,11 @@ impl ContinuousBackup {
         if checked.is_store_empty {
             return reclaim(meta, &StoreName::Backup, self.context.store()?).await;
         }
-        if !shards.can_hold() || meta.leads() {
+        if meta.leads() {
             return self.take_over_here(checked.epoch).await;
         }
-        let epoch =
-            checked.epoch.filter(|_| self.context.placement.peers.protocol() >= STORE_OWNERS);
-        let request = epoch.map_or(BackupPeerRequest::TakeOver, BackupPeerRequest::TakeOverEpoch);
+        let request =
+            checked.epoch.map_or(BackupPeerRequest::TakeOver, BackupPeerRequest::TakeOverEpoch);
         let wait = TAKE_OVER_MAX + STATUS_MAX;
         self.context.request::<Result<()>>(meta.leader(), &request, wait).await??;
         meta.catch_up().await

@@ -99,8 +99,7 @@ pub fn alive_refusal(owner: &OtherCluster, what: &str, instead: &str, command: &
 #[derive(Clone, Debug)]
 pub(crate) struct BackupOwner {
     pub(crate) head: StoreHead,
-    /// The owning cluster's last heartbeat in the backup storage. `None` if that cluster's protocol is older than
-    /// `wire::STORE_OWNERS`.
+    /// The owning cluster's last heartbeat in the backup storage. `None` if release 0.4.0 wrote it.
     pub(crate) heartbeat: Option<Heartbeat>,
     /// This node's `backup.interval_ms`.
     interval: Duration,

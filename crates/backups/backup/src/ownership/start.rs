@@ -16,7 +16,6 @@ use super::{
         block_recovered, drop_unused_claims, set_claim, unconfirmed_block, unexamined_block,
         with_lease,
     },
-    guard::BackupOwner,
     keeper::{Keeper, KnownBackup, StoreFinding},
 };
 use crate::{options::ContinuousOptions, standby_record::StandbyRecord};
@@ -38,19 +37,6 @@ pub struct StartFacts {
     pub peers: everspan_peers::Peers,
     /// The error, if a request to the backup storage has just failed.
     pub store_failure: Option<String>,
-}
-
-/// True if this cluster is new (it has no recorded role and no restored backup), and would write its backup to storage
-/// that holds another cluster's backup.
-pub fn has_other_owner(meta: MetaHandle, options: ContinuousOptions) -> BoxFuture<'static, bool> {
-    Box::pin(async move {
-        let known = meta.snapshot().clone();
-        let is_unused = !known.has_stored_role() && known.restore.is_none();
-        let would_write = is_unused && options.writing_role(&known).is_some();
-        let Some(store) = options.store.as_ref().filter(|_| would_write) else { return false };
-        let owner = timeout(STORE_WAIT_MAX, BackupOwner::read(store, options.interval)).await;
-        matches!(owner, Ok(Ok(Some(owner))) if owner.cluster().cluster_id != known.cluster_id)
-    })
 }
 
 /// Checks at startup that the cluster still owns its backup storage, and updates its claims (its records of owning

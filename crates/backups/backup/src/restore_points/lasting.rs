@@ -8,7 +8,6 @@ use std::{collections::BTreeSet, sync::Arc};
 use everspan_backup_format::Manifest;
 use everspan_meta::{LaterErasures, Meta};
 use everspan_storage::Batch;
-use everspan_types::wire;
 
 use super::{
     error::{Fault, RestorePointError},
@@ -42,8 +41,8 @@ fn load(manifest: &Manifest, rows: &Batch) -> Result<NumberedMeta, RestorePointE
 }
 
 impl Timeline {
-    /// Adds later erasures and API key revocations to the metadata `rows` of a restore point, for nodes that speak
-    /// `protocol`. Erasures that the newest manifest no longer records are found by bisecting the manifests.
+    /// Adds later erasures and API key revocations to the metadata `rows` of a restore point.
+    /// Erasures that the newest manifest no longer records are found by bisecting the manifests.
     ///
     /// # Errors
     /// If the newest manifest's rows cannot be read.
@@ -51,17 +50,12 @@ impl Timeline {
         &self,
         restore_point: &Manifest,
         rows: Batch,
-        protocol: u8,
     ) -> Result<LastingRows, RestorePointError> {
         let FoundManifest { manifest: newest, unreadable } = self.newest_manifest().await?;
         let unreadable = unreadable.into_iter().next().map(RestorePointError::Fault);
         let newest_rows = self.meta_rows(&newest).await?;
         let rows = everspan_meta::without_revoked_keys(rows, &newest_rows);
         let mut incomplete = BTreeSet::new();
-        // An earlier restore point may go to nodes that know no erasures.
-        if protocol < wire::ERASURES {
-            return Ok(LastingRows { rows, incomplete, unreadable });
-        }
         let (first, last) = (load(restore_point, &rows)?, load(&newest, &newest_rows)?);
         let mut erasures = LaterErasures::default();
         erasures.add(first.1.snapshot());

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt};
 use everspan_backup_format::Manifest;
 use everspan_meta::ClusterRole;
 use everspan_placement::Placement;
-use everspan_types::{Error, ShardId, wire::STORE_OWNERS};
+use everspan_types::{Error, ShardId};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -22,8 +22,6 @@ use crate::row_check::{check_rows, unreplicated_shards};
 /// After a failed repair, the standby waits this many times the repair's duration before the next. It keeps following
 /// meanwhile.
 const REPAIR_REST_FACTOR: u32 = 4;
-/// The first protocol in which nodes can wipe a damaged shard.
-const PROTOCOL_MIN: u8 = STORE_OWNERS;
 
 /// This and the next three texts describe transient problems in a standby's record. A switchover waits until these
 /// problems clear.
@@ -71,7 +69,7 @@ impl RowDamage {
 /// Returns damaged rows that reads have found on this standby, and that no other replica can repair. If there are
 /// several cases, it prefers one that the backup cannot repair either.
 pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
-    let Placement { meta, peers, routes, .. } = placement;
+    let Placement { meta, routes, .. } = placement;
     let in_meta = match meta.check_known_damage().await {
         Err(Error::Damaged(_)) => Some(RowDamage { shard: None, is_refillable: true }),
         Err(Error::Internal(_)) => Some(RowDamage { shard: None, is_refillable: false }),
@@ -83,11 +81,10 @@ pub(super) async fn known_damage(placement: &Placement) -> Option<RowDamage> {
         let do_all_answer = replica.voters.iter().all(|node| statuses.contains_key(node));
         *shards.entry(replica.shard).or_insert(true) &= replica.is_damaged && do_all_answer;
     }
-    let can_wipe = !peers.has_others() || peers.protocol() >= PROTOCOL_MIN;
     let damaged = shards.into_iter().filter(|(_, is_damaged)| *is_damaged);
     let in_shards = damaged.map(|(shard, _)| RowDamage {
         shard: Some(shard),
-        is_refillable: can_wipe && routes.replicas(shard).len() <= 1,
+        is_refillable: routes.replicas(shard).len() <= 1,
     });
     in_shards.chain(in_meta).min_by_key(|damage| damage.is_refillable)
 }

@@ -4,7 +4,7 @@
 
 use std::hash::BuildHasher;
 
-use super::{Broker, Slot, message::BrokerContext, remove_gauge};
+use super::{Broker, Slot, message::BrokerContext};
 
 /// Approximate memory of a queue, and of each task in it, in bytes.
 const QUEUE_BYTES: usize = 14 << 10;
@@ -37,7 +37,6 @@ impl<C, S: BuildHasher + Default> Broker<C, S> {
             unused.truncate(unused.len().div_ceil(2));
             for (_, key) in unused {
                 self.slots.remove(&key);
-                remove_gauge(&key.queue);
             }
             self.slots.shrink_to(2 * self.slots.len());
         }

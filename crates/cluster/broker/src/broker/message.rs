@@ -33,12 +33,6 @@ pub trait Driver {
         true
     }
 
-    /// True while the cluster has nodes of earlier releases. Each broker then reports the waiting tasks of its queues,
-    /// as theirs do. Otherwise one node counts them in the shards.
-    fn reports_backlog(&self) -> bool {
-        false
-    }
-
     /// True if the node's queues take more than their share of its memory.
     fn is_short_of_memory(&self) -> bool {
         false
@@ -108,13 +102,6 @@ pub enum Input<C> {
         /// From the action.
         shard: ShardId,
         page: Result<BacklogPage, Error>,
-    },
-    /// The result of [`Action::Count`].
-    Counted {
-        /// From the action.
-        queue: QueueKey,
-        /// Waiting tasks in all shards.
-        count: u64,
     },
     /// The worker of a sticky queue is gone.
     Abandon(PartitionKey),
@@ -223,8 +210,6 @@ pub enum Action<C> {
     AnnouncePlan(BrokerRequest),
     /// Send [`Broadcast::Planned`] to all brokers of this node.
     Planned(QueueKey),
-    /// Count a queue's waiting tasks in all shards. The result is [`Input::Counted`].
-    Count(QueueKey),
     /// Send [`Input::Tick`] at this time. Replaces the previous tick.
     TickAt(Time),
 }

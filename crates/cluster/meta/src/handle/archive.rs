@@ -1,6 +1,6 @@
 //! Changes of namespaces' archives, and of the cluster's record of erased runs.
 
-use everspan_types::{Error, NamespaceId, Result, wire};
+use everspan_types::{NamespaceId, Result};
 
 use super::MetaHandle;
 use crate::{
@@ -25,28 +25,20 @@ impl MetaHandle {
         }
     }
 
-    /// Changes the archive of a namespace. Requires that all nodes support that kind of change.
+    /// Changes the archive of a namespace.
     ///
     /// # Errors
-    /// See [`crate::Meta::change_archive`]; `FAILED_PRECONDITION` while a node does not support it.
+    /// See [`crate::Meta::change_archive`].
     pub async fn change_archive(&self, id: NamespaceId, change: ArchiveChange) -> Result<()> {
-        self.change_under(change.protocol(), Change::Archive(id, change)).await
+        self.change(Change::Archive(id, change)).await
     }
 
     /// Changes the record of a namespace's erased runs.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while a node does not support that record.
+    /// `UNAVAILABLE` without a quorum.
     pub async fn change_erasures(&self, id: NamespaceId, change: ErasureChange) -> Result<()> {
-        self.change_under(wire::ERASURES, Change::Erasures(id, change)).await
-    }
-
-    async fn change_under(&self, protocol: u8, change: Change) -> Result<()> {
-        if self.protocol() < protocol {
-            let what = "a node of this cluster may run an earlier release: wait until all nodes run this release";
-            return Err(Error::FailedPrecondition(what.into()));
-        }
-        self.change(change).await
+        self.change(Change::Erasures(id, change)).await
     }
 
     /// Records the number of the latest root object (one version of the archive's state) that the archive's writer has
@@ -55,16 +47,7 @@ impl MetaHandle {
     /// # Errors
     /// `UNAVAILABLE` without a quorum, or if the archive has a new generation.
     pub async fn promise_archive_root(&self, archive: &NamespaceArchive, root: u64) -> Result<()> {
-        let change = match self.knows_erasures() {
-            true => ArchiveChange::CommittedIn(archive.generation, root),
-            false => ArchiveChange::Committed(root),
-        };
+        let change = ArchiveChange::CommittedIn(archive.generation, root);
         self.decide(Change::Archive(archive.namespace, change)).await.map(drop)
-    }
-
-    /// True if all nodes support the erasure of runs ([`wire::ERASURES`]).
-    #[must_use]
-    pub fn knows_erasures(&self) -> bool {
-        self.protocol() >= wire::ERASURES
     }
 }

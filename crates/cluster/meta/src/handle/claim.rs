@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everspan_types::{Error, Result, wire};
+use everspan_types::{Error, Result};
 
 use super::MetaHandle;
 use crate::{
@@ -21,7 +21,7 @@ pub(super) type Confirmations = Option<BTreeMap<StoreName, Result<(), String>>>;
 
 impl MetaHandle {
     /// Makes this node's backup and archive writers wait for a successful heartbeat to their storage, which confirms
-    /// that the cluster owns it. This applies once all nodes support heartbeats.
+    /// that the cluster owns it.
     pub fn require_heartbeats(&self) {
         self.confirmations.send_replace(Some(BTreeMap::new()));
     }
@@ -29,7 +29,7 @@ impl MetaHandle {
     /// True if the cluster records its ownership of backup and archive storage, and writes heartbeats there.
     #[must_use]
     pub fn has_heartbeats(&self) -> bool {
-        self.confirmations.borrow().is_some() && self.protocol() >= wire::STORE_OWNERS
+        self.confirmations.borrow().is_some()
     }
 
     /// Records the outcome of a heartbeat, the periodic write that confirms ownership of a backup or archive store;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use everspan_types::{Error, Result, ShardId, SlotMove, Time, wire};
+use everspan_types::{Error, Result, ShardId, SlotMove, Time};
 use uuid::Uuid;
 
 use super::{MetaHandle, PROPAGATION_TIMEOUT, unexpected_reply};
@@ -65,16 +65,13 @@ impl MetaHandle {
     /// to voter that was already under way.
     ///
     /// # Errors
-    /// See [`crate::Meta::set_nodes`]. `UNIMPLEMENTED` until all nodes are upgraded. `UNAVAILABLE` while voters change.
+    /// See [`crate::Meta::set_nodes`]. `UNAVAILABLE` while voters change.
     pub async fn set_nodes(
         &self,
         desired: BTreeSet<u64>,
         known: BTreeSet<u64>,
         now: Time,
     ) -> Result<()> {
-        if self.protocol() < wire::INCARNATIONS {
-            return Err(Error::Unimplemented("some nodes run an earlier release".into()));
-        }
         let change = Change::SetNodes(desired, known, now);
         self.change(change.clone()).await?;
         // The leader may have proposed a promotion behind that entry. A second entry follows the promotion.

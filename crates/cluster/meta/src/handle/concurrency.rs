@@ -5,13 +5,12 @@ use std::{sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use everspan_proto::enums::TaskQueueType;
 use everspan_types::{
-    Error, NamespaceId, Result, Time,
+    NamespaceId, Result, Time,
     concurrency::{
         ConcurrencyLimit, ConcurrencyLimits, ConcurrencyLookup, ConcurrencyScope,
-        ConcurrencySource, ConcurrencyState, KnownLimits, RATES_UNSUPPORTED,
-        SEVERAL_RATES_UNSUPPORTED,
+        ConcurrencySource, ConcurrencyState, KnownLimits,
     },
-    weight_thousandths, wire,
+    weight_thousandths,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -19,10 +18,7 @@ use super::MetaHandle;
 use crate::{
     change::Change,
     queue_config::QueueName,
-    state::{
-        Snapshot,
-        concurrency::{ConcurrencyAction, ConcurrencyChange},
-    },
+    state::{Snapshot, concurrency::ConcurrencyChange},
 };
 
 struct LatestSnapshot(Arc<ArcSwap<Snapshot>>);
@@ -50,49 +46,15 @@ impl MetaHandle {
         ConcurrencyLookup::new(Arc::new(LatestSnapshot(self.snapshot.clone())))
     }
 
-    pub(super) fn check_concurrency_limits(&self) -> Result<()> {
-        if self.protocol() < wire::CONCURRENCY_LIMITS {
-            let what = "a node of this cluster runs a release without concurrency limits";
-            return Err(Error::Unimplemented(what.into()));
-        }
-        Ok(())
-    }
-
-    /// True if all nodes support concurrency limits that restrict the start rate, keep only the newest waiting run, or
-    /// apply to an activity type.
-    #[must_use]
-    pub fn supports_rate_limits(&self) -> bool {
-        self.protocol() >= wire::RATE_LIMITS.max(wire::DEBOUNCE)
-    }
-
-    /// True if all nodes support concurrency limits with several start rates, or with start rates for individual keys.
-    #[must_use]
-    pub fn supports_several_rates(&self) -> bool {
-        self.protocol() >= wire::SEVERAL_RATES
-    }
-
-    /// Creates, changes or removes a concurrency limit. All nodes must support the protocol version
-    /// [`wire::CONCURRENCY_LIMITS`].
+    /// Creates, changes or removes a concurrency limit.
     ///
     /// # Errors
-    /// See [`crate::Meta::change_concurrency`]; `UNIMPLEMENTED` while a node does not support such limits.
+    /// See [`crate::Meta::change_concurrency`].
     pub async fn change_concurrency(
         &self,
         id: NamespaceId,
         change: ConcurrencyChange,
     ) -> Result<()> {
-        self.check_concurrency_limits()?;
-        let needs_rate_limits = change.scope.activity_type().is_some()
-            || matches!(change.action, ConcurrencyAction::Configure { .. });
-        if needs_rate_limits && !self.supports_rate_limits() {
-            return Err(Error::Unimplemented(RATES_UNSUPPORTED.into()));
-        }
-        if matches!(change.action, ConcurrencyAction::Change(_)) && !self.supports_several_rates() {
-            return Err(Error::Unimplemented(SEVERAL_RATES_UNSUPPORTED.into()));
-        }
-        if matches!(change.action, ConcurrencyAction::Pause(..)) {
-            self.check_supported(wire::PAUSES, "pausing work")?;
-        }
         self.change(Change::ChangeConcurrency(id, Box::new(change))).await
     }
 
@@ -109,10 +71,8 @@ impl MetaHandle {
     /// [`crate::Meta::recount_concurrency`].
     ///
     /// # Errors
-    /// `UNAVAILABLE` if the metadata Raft group takes no changes now; `UNIMPLEMENTED` while a node does not support
-    /// limits.
+    /// `UNAVAILABLE` if the metadata Raft group takes no changes now.
     pub async fn recount_concurrency(&self, recovered_at: Option<Time>) -> Result<()> {
-        self.check_concurrency_limits()?;
         self.change(Change::RecountConcurrency(recovered_at)).await
     }
 

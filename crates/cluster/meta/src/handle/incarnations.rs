@@ -19,9 +19,9 @@ impl MetaHandle {
             wire::to_bytes(&MetaPeerRequest::Reincarnate(peers.me(), dir, address.into()));
         let mut failure = Error::unavailable("no other node of the cluster responds");
         for node in peers.statuses().into_keys() {
-            if peers.protocol() < wire::INCARNATIONS {
+            if peers.protocol() < wire::PROTOCOL_OLDEST {
                 return Err(Error::unavailable(
-                    "some nodes run an earlier release, or have no data",
+                    "the other nodes have no data, or are still starting",
                 ));
             }
             let answer = peers.request(node, Topic::Meta, request.clone(), CHANGE_TIMEOUT).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use everspan_proto::{taskqueue::TaskQueueConfig, workflowservice as api};
 use everspan_types::{
-    Error, NamespaceId, Principal, Result, Time, retention,
+    Error, NamespaceId, Principal, Result, Time,
     wire::{self, Tagged},
 };
 use uuid::Uuid;
@@ -57,19 +57,6 @@ impl MetaHandle {
         }
     }
 
-    /// Checks that all nodes support a separate retention for completed runs, if a request sets one. `entry` is the
-    /// request's value of [`retention::COMPLETED_KEY`].
-    ///
-    /// # Errors
-    /// `UNIMPLEMENTED` until all nodes speak [`wire::COMPLETED_RETENTION`].
-    pub fn check_completed_retention(&self, entry: Option<&String>) -> Result<()> {
-        let is_set = entry.is_some_and(|text| text != retention::COMPLETED_OFF);
-        if is_set && self.protocol() < wire::COMPLETED_RETENTION {
-            return Err(Error::Unimplemented(retention::NEEDS_UPGRADE.into()));
-        }
-        Ok(())
-    }
-
     /// Changes a namespace, and its archive if there is an `archival`.
     ///
     /// # Errors
@@ -113,9 +100,6 @@ impl MetaHandle {
         r: &api::UpdateTaskQueueConfigRequest,
         id_length_max: usize,
     ) -> Result<TaskQueueConfig> {
-        if r.update_queue_concurrency_limit.is_some() {
-            self.check_concurrency_limits()?;
-        }
         let name = queue.clone();
         let (request, id_length_max) = (Box::new(r.clone()), id_length_max as u64);
         self.change(Change::ConfigureQueue { now, queue, request, id_length_max }).await?;
@@ -218,25 +202,20 @@ impl MetaHandle {
         self.change(Change::DeleteEndpoint(id)).await
     }
 
-    /// Applies a change to a worker deployment. All nodes must support the protocol version [`wire::VERSIONS`].
+    /// Applies a change to a worker deployment.
     ///
     /// # Errors
-    /// See [`crate::Meta::deploy`]; `UNIMPLEMENTED` while a node does not support deployments.
+    /// See [`crate::Meta::deploy`].
     pub async fn deploy(
         &self,
         now: Time,
         name: DeploymentName,
         order: DeploymentOrder,
     ) -> Result<()> {
-        if self.peers.protocol() < wire::VERSIONS {
-            let what = "a node of this cluster runs a release without worker deployments";
-            return Err(Error::Unimplemented(what.into()));
-        }
         self.change(Change::Deploy(now, name, order)).await
     }
 
-    /// Starts a batch operation. Recording its `creator` requires that all nodes support the protocol version
-    /// [`wire::PRINCIPALS`].
+    /// Starts a batch operation.
     ///
     /// # Errors
     /// See [`crate::Meta::start_batch`].
@@ -265,8 +244,7 @@ impl MetaHandle {
         progress: BatchProgress,
         failures: &[BatchFailure],
     ) -> Result<()> {
-        let change = if failures.is_empty() || self.protocol() < everspan_types::wire::REQUEST_INDEX
-        {
+        let change = if failures.is_empty() {
             Change::RecordBatchProgress(name.clone(), id, progress)
         } else {
             Change::RecordBatchFailures(name.clone(), id, Box::new(progress), failures.to_vec())

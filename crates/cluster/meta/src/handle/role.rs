@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use everspan_types::{Error, Result, ShardId, wire};
+use everspan_types::{Result, ShardId};
 
 use super::MetaHandle;
 use crate::{
@@ -37,25 +37,11 @@ impl MetaHandle {
         snapshot.mode().takes_changes() && (is_forced || !is_newcomer || !awaits_store)
     }
 
-    /// Checks that all nodes support cluster roles, such as frozen and standby.
-    ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` while a node does not speak [`wire::CLUSTER_ROLES`].
-    pub fn check_roles(&self) -> Result<()> {
-        if self.protocol() < wire::CLUSTER_ROLES {
-            let what = "a node of this cluster may run a release that supports neither frozen clusters nor \
-                 standbys: wait until all nodes run this release";
-            return Err(Error::FailedPrecondition(what.into()));
-        }
-        Ok(())
-    }
-
     /// Changes the cluster's role, if it is still `before`. The shards freeze or thaw afterwards, in the background.
     ///
     /// # Errors
-    /// See [`crate::Meta::set_role`] and [`MetaHandle::check_roles`].
+    /// See [`crate::Meta::set_role`].
     pub async fn set_role(&self, before: ClusterRole, after: ClusterRole) -> Result<()> {
-        self.check_roles()?;
         self.change(Change::SetRole(Box::new((before, after)))).await
     }
 

@@ -1,26 +1,17 @@
 //! Soft deletions of namespaces, and their restores.
 
-use everspan_types::{Error, NamespaceId, Result, Time, wire};
+use everspan_types::{NamespaceId, Result, Time};
 use uuid::Uuid;
 
 use super::MetaHandle;
 use crate::change::Change;
 
 impl MetaHandle {
-    fn check_soft_deletions(&self) -> Result<()> {
-        if self.protocol() < wire::SOFT_DELETIONS {
-            let what = "a node of this cluster runs a release without soft deletion of namespaces";
-            return Err(Error::Unimplemented(what.into()));
-        }
-        Ok(())
-    }
-
-    /// Soft-deletes a namespace. All nodes must support the protocol version [`wire::SOFT_DELETIONS`].
+    /// Soft-deletes a namespace.
     ///
     /// # Errors
-    /// See [`crate::Meta::soft_delete`]; `UNIMPLEMENTED` while a node does not support it.
+    /// See [`crate::Meta::soft_delete`].
     pub async fn soft_delete(&self, id: NamespaceId, now: Time) -> Result<()> {
-        self.check_soft_deletions()?;
         self.check_unprotected(id)?;
         self.change(Change::SoftDelete(id, now)).await
     }
@@ -28,9 +19,8 @@ impl MetaHandle {
     /// Restores a soft-deleted namespace.
     ///
     /// # Errors
-    /// See [`crate::Meta::restore_namespace`]; `UNIMPLEMENTED` while a node does not support it.
+    /// See [`crate::Meta::restore_namespace`].
     pub async fn restore_namespace(&self, id: NamespaceId, now: Time) -> Result<()> {
-        self.check_soft_deletions()?;
         self.change(Change::RestoreNamespace(id, Uuid::new_v4(), now)).await
     }
 

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION, archive_orders::ArchiveOrder, namespace_row};
 
-/// The byte appended to a namespace's row key to form the key of its archive's row. Since [`wire::ARCHIVES`].
+/// The byte appended to a namespace's row key to form the key of its archive's row.
 pub(crate) const ARCHIVE: u8 = b'a';
 /// Shortest retention of an archive. Archived runs expire by whole days.
 const RETENTION_MIN: Duration = Duration::from_secs(24 * 3_600);
@@ -236,20 +236,7 @@ pub enum ArchiveChange {
     },
 }
 
-impl ArchiveChange {
-    /// The first protocol version that supports this change.
-    pub(crate) fn protocol(&self) -> u8 {
-        match self {
-            Self::CommittedIn(..)
-            | Self::Lost(_)
-            | Self::Order(_)
-            | Self::OrderDone(_)
-            | Self::Move(_)
-            | Self::Attach { .. } => wire::ERASURES,
-            _ => wire::ARCHIVES,
-        }
-    }
-}
+impl ArchiveChange {}
 
 fn row(namespace: NamespaceId) -> Vec<u8> {
     let mut key = namespace_row(namespace);

@@ -9,8 +9,7 @@ use uuid::Uuid;
 
 use super::{Meta, VERSION, namespace_row};
 
-/// The byte appended to a namespace's row key to form the key of the pending requests to its archive's writer. Since
-/// [`everspan_types::wire::ERASURES`].
+/// The byte appended to a namespace's row key to form the key of the pending requests to its archive's writer.
 pub(crate) const ARCHIVE_ORDERS: u8 = b'o';
 /// Maximum number of pending requests, such as erasures, to the writer of one namespace's archive.
 const ORDERS_MAX: usize = 4;

@@ -72,9 +72,9 @@ pub enum BatchCursor {
     Given(u64),
     /// There are no further executions.
     End,
-    /// The end, too. Jobs that 0.8.0 began have it while they delete archived runs. Since [`wire::ARCHIVES`].
+    /// The end, too. Jobs that 0.8.0 began have it while they delete archived runs.
     Archived(Bytes),
-    /// Continue the list of runs that closed during the job at this page token. Since [`wire::REQUEST_INDEX`].
+    /// Continue the list of runs that closed during the job at this page token.
     Continued(Bytes),
 }
 
@@ -173,7 +173,7 @@ impl BatchJob {
 /// First byte of the row keys of batch jobs' start requests, and of their progress.
 pub(crate) const ORDER: u8 = b'o';
 pub(crate) const PROGRESS: u8 = b't';
-/// Prefix of the keys of the rows that name batch jobs' creators. Since [`wire::PRINCIPALS`].
+/// Prefix of the keys of the rows that name batch jobs' creators.
 pub(crate) const CREATOR: &[u8] = b"zb";
 
 fn creator_row(name: &BatchName) -> Vec<u8> {

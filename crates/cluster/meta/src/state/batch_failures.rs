@@ -1,4 +1,4 @@
-//! Stores the first failures of each batch job, with their reasons. Since [`everspan_types::wire::REQUEST_INDEX`].
+//! Stores the first failures of each batch job, with their reasons.
 
 use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, Result, decode, encode};

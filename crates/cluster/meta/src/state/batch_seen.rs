@@ -1,6 +1,5 @@
 //! Stores the workflows that a running batch job has found, so that the next leader does not count them again. Each
-//! page of the job's search results is stored as one row, in the same change as the job's progress. Since
-//! [`everspan_types::wire::REQUEST_INDEX`].
+//! page of the job's search results is stored as one row, in the same change as the job's progress.
 
 use everspan_proto::workflowservice::start_batch_operation_request::Operation;
 use everspan_storage::Batch;

@@ -1,4 +1,4 @@
-//! Stores the changed rate of a batch job, and its count of closed runs. Since [`everspan_types::wire::BATCH_UPDATES`].
+//! Stores the changed rate of a batch job, and its count of closed runs.
 
 use everspan_storage::Batch;
 use everspan_types::{EnvelopeError, Error, Result, decode, encode, wire::Tagged};

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION, role::ClusterRole};
 
-/// The database key of the cluster's ownership claims on backup and archive storage. Since `wire::STORE_OWNERS`.
+/// The database key of the cluster's ownership claims on backup and archive storage.
 pub(crate) const CLAIMS: &[u8] = b"zo";
 
 /// Identifies a configured storage location: that of the backup, or one of archives.

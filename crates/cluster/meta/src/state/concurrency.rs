@@ -43,7 +43,7 @@ const LOST_NUMBERS_MAX: u64 = 1_000;
 pub(crate) const COUNTERS: &[u8] = b"zc";
 /// Prefix of the database keys under which concurrency limits are stored.
 pub(crate) const LIMIT: &[u8] = b"zl";
-/// Format version of a stored concurrency limit that uses features of protocol 15, such as a start rate. Other limits
+/// Format version of a stored concurrency limit that has a start rate, an activity type or debounce. Other limits
 /// are stored as release 0.5.0 stores them.
 const RATE_VERSION: u8 = 2;
 /// Format version of a stored concurrency limit that has several start rates, or rates for individual keys.
@@ -61,7 +61,7 @@ struct LimitExtensions {
 /// A user's operation that sets or removes a concurrency limit. It is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConcurrencyAction {
-    /// Creates or changes the limit. Absent fields keep their values.
+    /// A part of `Change`. Only release 0.8.0 sends it.
     Set {
         /// How many activities or workflows may run at once, for each key without a number of its own in `overrides`.
         /// If absent, a new per-key limit is unlimited.
@@ -72,8 +72,7 @@ pub enum ConcurrencyAction {
     },
     /// Removes the limit, if there is one. A paused limit loses only its settings.
     Remove,
-    /// Creates or changes the limit like `Set`, and can also set a start rate and `keeps_newest`. Needs protocol 15.
-    /// Absent fields keep their values.
+    /// A larger part of `Change`. Only release 0.8.0 sends it.
     Configure {
         permits: Option<PermitCount>,
         overrides: Vec<(String, Option<PermitCount>)>,
@@ -81,10 +80,9 @@ pub enum ConcurrencyAction {
         rate: Option<Option<StartRate>>,
         keeps_newest: Option<bool>,
     },
-    /// Creates or changes the limit like `Configure`, and can also set several start rates, or rates for individual
-    /// keys. Needs protocol 16.
+    /// Creates or changes the limit.
     Change(LimitSettings),
-    /// Pauses or resumes the work that the limit counts. Needs protocol 17.
+    /// Pauses or resumes the work that the limit counts.
     Pause(PauseAction, Tagged<()>),
 }
 
@@ -100,17 +98,6 @@ pub struct LimitSettings {
     /// Start rates for individual keys. `None` returns a key to the limit's default rates.
     pub rate_overrides: Vec<(String, Option<StartRates>)>,
     pub keeps_newest: Option<bool>,
-}
-
-/// Chooses the action of the oldest protocol that can express all of the settings.
-impl From<LimitSettings> for ConcurrencyAction {
-    fn from(new: LimitSettings) -> Self {
-        if !new.rate_overrides.is_empty() || new.rates.as_ref().is_some_and(|all| all.len() > 1) {
-            return Self::Change(new);
-        }
-        let rate = new.rates.map(|rates| rates.first().copied());
-        Self::of(new.permits, new.overrides, rate, new.keeps_newest)
-    }
 }
 
 impl ConcurrencyAction {
@@ -135,21 +122,7 @@ impl ConcurrencyAction {
     /// its own.
     #[must_use]
     pub fn set(permits: PermitCount) -> Self {
-        Self::Set { permits: Some(permits), overrides: Vec::new() }
-    }
-
-    /// An action that sets the given fields, in the form of the oldest protocol that can express them.
-    #[must_use]
-    pub fn of(
-        permits: Option<PermitCount>,
-        overrides: Vec<(String, Option<PermitCount>)>,
-        rate: Option<Option<StartRate>>,
-        keeps_newest: Option<bool>,
-    ) -> Self {
-        match (rate, keeps_newest) {
-            (None, None) => Self::Set { permits, overrides },
-            _ => Self::Configure { permits, overrides, rate, keeps_newest },
-        }
+        Self::Change(LimitSettings { permits: Some(permits), ..LimitSettings::default() })
     }
 }
 

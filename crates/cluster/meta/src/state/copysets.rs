@@ -5,8 +5,7 @@ use everspan_types::{Error, Result, encode};
 
 use super::{Meta, Snapshot, VERSION, members::MemberState};
 
-/// The database key under which the copysets (the sets of nodes that hold shards) are stored. Since
-/// `wire::SHARD_SIZES`.
+/// The database key under which the copysets (the sets of nodes that hold shards) are stored.
 pub(crate) const COPYSETS: u8 = b'f';
 
 /// Disjoint sets of nodes. All replicas of a shard belong in one set. Empty if all nodes form one set.

@@ -16,7 +16,7 @@ use super::{
     members::{Member, MemberState, removed_node_error},
 };
 
-/// The database key of the nodes that `everspan cluster set-nodes` named. Since `wire::INCARNATIONS`.
+/// The database key of the nodes that `everspan cluster set-nodes` named.
 pub(crate) const DESIRED_NODES: &[u8] = b"gw";
 /// Maximum number of nodes that one `set-nodes` call may name.
 const NODES_MAX: usize = 10_000;

@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// Prefix of the database keys under which the IDs of erased runs are stored. Since [`everspan_types::wire::ERASURES`].
+/// Prefix of the database keys under which the IDs of erased runs are stored.
 pub(crate) const ERASURES: &[u8] = b"ze";
 /// Number of erased runs' IDs at which one stored page of them is full, so that further erasures start a new page.
 const PAGE_RUNS: usize = 1_000;

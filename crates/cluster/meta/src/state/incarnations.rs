@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// The database key of the counts of how often each node has rejoined after losing its log. Since `wire::INCARNATIONS`.
+/// The database key of the counts of how often each node has rejoined after losing its log.
 pub(crate) const INCARNATIONS: &[u8] = b"gi";
 
 /// A shard that was added or recreated after the cluster's creation, with the time of its recreation if any.
@@ -60,7 +60,7 @@ impl Meta {
     /// directory. The call is idempotent.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` if the node was removed. `UNAVAILABLE` until all nodes support incarnations.
+    /// `FAILED_PRECONDITION` if the node was removed. `UNAVAILABLE` until the cluster has recorded its protocol.
     pub fn reincarnate(&mut self, node: u64, dir: Uuid, address: &str) -> Result<Batch> {
         let mut next = self.clone();
         let is_repeated = next.snapshot.nodes.remove(&node) == Some(dir);
@@ -73,8 +73,8 @@ impl Meta {
             member.state = crate::MemberState::Up;
         }
         let mut batch = next.join(node, dir, address, None)?;
-        if self.snapshot.protocol < wire::INCARNATIONS {
-            return Err(Error::unavailable("some nodes run an earlier release"));
+        if self.snapshot.protocol < wire::PROTOCOL_OLDEST {
+            return Err(Error::unavailable("the cluster is still starting"));
         }
         if !is_repeated {
             let incarnations = &mut next.snapshot.incarnations;
@@ -97,7 +97,7 @@ mod tests {
 
     fn meta_with_incarnations() -> Meta {
         let mut meta = Meta::default();
-        meta.raise_protocol(wire::INCARNATIONS);
+        meta.raise_protocol(wire::PROTOCOL_OLDEST);
         meta.snapshot.added.insert(ShardId(5), vec![1, 2]);
         meta
     }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{Meta, Snapshot, VERSION};
 
-/// The database key of the cluster's role, such as primary or standby. Since `wire::CLUSTER_ROLES`.
+/// The database key of the cluster's role, such as primary or standby.
 pub(crate) const ROLE: u8 = b'j';
 
 /// Identifies a timeline (a continuous backup that successive primaries extend), and the epoch in which one of those

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, VERSION};
 
-/// The database key of the state of automatic shard splitting. Since `wire::SHARD_SIZES`.
+/// The database key of the state of automatic shard splitting.
 pub(crate) const SIZING: u8 = b's';
 
 /// The stored state of automatic shard splitting.

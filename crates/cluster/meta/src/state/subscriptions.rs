@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Meta, Snapshot, VERSION};
 
-/// Prefix of the database keys under which subscriptions to notifications are stored. Since `wire::NOTIFICATIONS`.
+/// Prefix of the database keys under which subscriptions to notifications are stored.
 pub(crate) const SUBSCRIPTION: &[u8] = b"zn";
 /// Maximum number of subscriptions to notifications in a namespace. All of them are checked whenever a run closes.
 const SUBSCRIPTIONS_MAX: usize = 10;

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_base::{
-    Time,
-    wire::{PROTOCOL_OLDEST, RESTING_PEERS},
-};
+use everspan_base::Time;
 use everspan_clock::{CLOCK_TOLERANCE, ClockOffset, monotonic_time};
 use everspan_listen::TlsFailure;
 use tokio::{
@@ -198,8 +195,7 @@ impl Peers {
 
     /// Waits until the next heartbeat to a node is due. The last one had this number of `news`.
     async fn pause(&self, node: u64, news: u64, connections: [&GrpcConnection; 2]) {
-        let may_rest = self.protocol() >= RESTING_PEERS;
-        let rest = may_rest.then(|| self.inner.watch.lock().rest(now(), node, news)).flatten();
+        let rest = self.inner.watch.lock().rest(now(), node, news);
         let Some(rest) = rest else { return sleep(HEARTBEAT_INTERVAL).await };
         connections.into_iter().for_each(GrpcConnection::close);
         let mut wakes = self.inner.wakes.subscribe();
@@ -281,7 +277,7 @@ impl Peers {
                             usage,
                             ..
                         } = hello;
-                        let speaks = protocol(hello.speaks).max(PROTOCOL_OLDEST);
+                        let speaks = protocol(hello.speaks);
                         self.raise_protocol(protocol(hello.protocol));
                         let peer_status = PeerStatus {
                             founded,

@@ -14,7 +14,7 @@ pub struct Presence {
     /// True if it takes new work: see [`Peers::open`].
     pub takes_work: bool,
     pub stop: StopStage,
-    /// True if the requesting node is missing from its view. Earlier releases do not report this.
+    /// True if the requesting node is missing from its view.
     pub misses_me: bool,
     /// True if it reaches a third node only through a relay.
     pub needs_relay: bool,

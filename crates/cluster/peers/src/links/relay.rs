@@ -16,7 +16,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use everspan_base::wire::RELAYS;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
     sync::Notify,
@@ -60,7 +59,7 @@ impl Peers {
             let others = self.statuses().into_keys().filter(|other| *other != node);
             let mut others: Vec<Dialer> =
                 others.filter_map(|other| self.direct_dialer(other)).collect();
-            if self.protocol() >= RELAYS && !others.is_empty() {
+            if !others.is_empty() {
                 let via = others.swap_remove(attempt % others.len());
                 let opening = Opening { by: self.introduction(), kind: 0, relay_to: node };
                 self.try_relay(&connections, Arc::new(Relay { via, opening })).await;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::timeout;
 use tonic::Code;
 
-use super::{Link, Peers, cause};
+use super::{Link, Peers};
 use crate::{
     exchange::{PeerRequestError, RequestSender},
     messages::{Envelope, Topic},
@@ -112,4 +112,15 @@ impl Peers {
             ))),
         }
     }
+}
+
+/// The innermost cause of a transport error, whose own message is vague.
+fn cause(status: &tonic::Status) -> String {
+    let mut text = status.message().to_owned();
+    let mut source = std::error::Error::source(status);
+    while let Some(error) = source {
+        text = error.to_string();
+        source = error.source();
+    }
+    text
 }

@@ -1,5 +1,4 @@
-//! The two long-lived streams to another node: one for the log, and one for requests. Each is a raw connection, or a
-//! gRPC stream if that node does not support those.
+//! The two long-lived streams to another node: one for the log, and one for requests. Each is a raw connection.
 //!
 //! An open connection costs keepalives. So an unused connection to a resting peer (one that gets only occasional
 //! heartbeats) closes, and the next message opens it again.
@@ -26,11 +25,11 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::{GrpcConnection, Peers, TIMEOUT, cause};
+use super::{GrpcConnection, Peers, TIMEOUT};
 use crate::{
     connection::PeerConnection,
     exchange::{FrameAssembler, FrameSender, RequestSender},
-    messages::{ConnectionKind, Envelope, Frames, Opening, Verdict},
+    messages::{ConnectionKind, Frames, Opening, Verdict},
     tls::Relay,
 };
 
@@ -73,30 +72,17 @@ impl StreamDialer {
         }
     }
 
-    /// Opens a connection. Returns `None` if one of the two nodes does not support raw connections.
-    async fn open_connection(
-        &mut self,
-        kind: ConnectionKind,
-    ) -> io::Result<Option<PeerConnection>> {
-        if !self.peers.has_connections() {
-            return Ok(None);
-        }
+    async fn open_connection(&mut self, kind: ConnectionKind) -> io::Result<PeerConnection> {
         let opening = async {
             let mut connection = match self.refused.take() {
                 Some(connection) => connection,
-                None => match PeerConnection::greet(self.grpc.dialer.dial().await?).await {
-                    Ok(connection) => connection,
-                    Err(error) => {
-                        debug!(node = self.grpc.dialer.node, %error, "cannot open a peer connection to a node");
-                        return Ok(None);
-                    }
-                },
+                None => PeerConnection::greet(self.grpc.dialer.dial().await?).await?,
             };
             connection
                 .send(&Opening { by: self.peers.introduction(), kind: kind.into(), relay_to: 0 })
                 .await?;
             let Some(reason) = connection.receive::<Verdict>().await?.refusal else {
-                return Ok(Some(connection));
+                return Ok(connection);
             };
             self.refused = Some(connection);
             Err(io::Error::other(reason))
@@ -127,7 +113,7 @@ impl StreamDialer {
         loop {
             let peer = self.peer();
             let reason = match self.open_connection(ConnectionKind::Requests).await {
-                Ok(Some(connection)) => {
+                Ok(connection) => {
                     let conversing = converse_on(connection, sender.clone(), peer);
                     match self.run(ConnectionKind::Requests, conversing).await {
                         None => return sender.close("this node has stopped"),
@@ -138,7 +124,6 @@ impl StreamDialer {
                         }
                     }
                 }
-                Ok(None) => self.converse_by_grpc(&sender).await,
                 Err(error) => error.to_string(),
             };
             sender.close(&format!("the other node did not respond: {reason}"));
@@ -147,35 +132,12 @@ impl StreamDialer {
         }
     }
 
-    /// Returns why the stream ended.
-    async fn converse_by_grpc(&mut self, sender: &RequestSender) -> String {
-        let (out, requests) = FrameSender::new();
-        let mut client = self.grpc.client();
-        let opened = timeout(TIMEOUT, client.converse(self.peers.head(requests))).await;
-        let mut answers = match opened {
-            Ok(Ok(answers)) => answers.into_inner(),
-            Ok(Err(status)) => return cause(&status),
-            Err(_) => return TOO_LONG.to_owned(),
-        };
-        sender.open(out);
-        let mut incoming = FrameAssembler::default();
-        loop {
-            match answers.message().await {
-                Ok(Some(frames)) => {
-                    incoming.whole(frames).for_each(|frame| sender.deliver_response(frame))
-                }
-                Ok(None) => return "the connection ended".to_owned(),
-                Err(status) => return cause(&status),
-            }
-        }
-    }
-
     /// Keeps the stream for the log open, and sends its messages.
     pub(super) async fn feed(mut self, mut queue: LogQueue) {
         loop {
             let peer = self.peer();
             match self.open_connection(ConnectionKind::Log).await {
-                Ok(Some(connection)) => {
+                Ok(connection) => {
                     let sending = queue.send_on(connection, peer);
                     let Some((rest, end)) = self.run(ConnectionKind::Log, sending).await else {
                         return;
@@ -187,31 +149,15 @@ impl StreamDialer {
                         continue;
                     }
                 }
-                Ok(None) => self.feed_by_grpc(&mut queue).await,
-                // Heartbeats report why.
-                Err(_) => {}
+                // Heartbeats tell the operator why.
+                Err(error) => {
+                    debug!(node = self.grpc.dialer.node, %error, "cannot open a peer connection to a node")
+                }
             }
             self.peers.suspect(self.grpc.dialer.node);
             sleep(RECONNECT_DELAY).await;
             // The batches from before the new stream are out of date.
             queue.clear();
-        }
-    }
-
-    async fn feed_by_grpc(&mut self, queue: &mut LogQueue) {
-        let (tx, rx) = mpsc::channel::<Envelope>(64);
-        let stream = stream::unfold(rx, |mut rx| async move { Some((rx.recv().await?, rx)) });
-        let feeding = async {
-            while let Some(body) = queue.next().await {
-                // If the other node does not read, the channel is full, and Raft sends the batch again.
-                let _ = tx.try_send(Envelope { topic: 0, body });
-            }
-        };
-        let mut client = self.grpc.client();
-        tokio::select! {
-            // The call ends with the connection.
-            _ = client.log(self.peers.head(stream)) => {}
-            () = feeding => {}
         }
     }
 }

@@ -26,8 +26,7 @@ pub(super) fn read_witness<F: FileSystem>(me: u64, engine: &Engine<F>) -> Result
 
 impl<F: FileSystem> RaftNode<F> {
     /// Sets the replica IDs of the nodes that have rejoined after losing their logs. Leaders then replace those nodes'
-    /// old replicas. From the first call on, the log counts its writes, so all nodes must support the protocol version
-    /// `wire::INCARNATIONS`.
+    /// old replicas. From the first call on, the log counts its writes.
     pub fn set_incarnations(&mut self, ids: &[u64]) {
         self.witness.is_counting = true;
         ids.iter().for_each(|id| self.learn_incarnation(*id));

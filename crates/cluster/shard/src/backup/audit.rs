@@ -8,7 +8,7 @@ use everspan_storage::Batch;
 use everspan_types::{ShardId, SlotMap, Slots};
 
 use crate::{
-    backup::cut::MessageProgress,
+    backup::message_progress::MessageProgress,
     rows::{keys, rewind::SweepCause, shard_message::ShardMessage},
     slots::SlotRecord,
 };

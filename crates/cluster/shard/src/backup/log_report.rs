@@ -16,9 +16,6 @@ const HOLD_MARGIN: u32 = 4;
 /// Why a backup cut (one consistent point in all shards) cannot be taken now. A later attempt may succeed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum VoidCut {
-    /// Some nodes run a release without continuous backups.
-    #[error("the cluster has nodes of an earlier release; upgrade all nodes")]
-    OldNodes,
     /// No replica leads the shard with a majority.
     #[error("shard {0} has no leader")]
     NoLeader(ShardId),

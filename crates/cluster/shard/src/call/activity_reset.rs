@@ -1,7 +1,6 @@
 //! Gives `ResetActivity` a request ID.
 //!
-//! The API has no field for it, so it is appended to the request's `identity`, which no event or row records. Nodes of
-//! earlier releases ignore it.
+//! The API has no field for it, so it is appended to the request's `identity`, which no event or row records.
 
 const SEPARATOR: &str = " everspan-request:";
 

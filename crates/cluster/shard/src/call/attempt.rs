@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{Error, Result, Time, rpc::RpcEffect, wire};
+use everspan_types::{Error, Result, Time, rpc::RpcEffect};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -37,9 +37,8 @@ impl CallAttempt {
 }
 
 impl Request {
-    /// Gives a client's call a request ID and an attempt ID, so that this node can retry it. `protocol` is the version
-    /// that all nodes support.
-    pub fn identify(&mut self, now: Time, protocol: u8, fresh_id: impl FnOnce() -> Uuid) {
+    /// Gives a client's call a request ID and an attempt ID, so that this node can retry it.
+    pub fn identify(&mut self, now: Time, fresh_id: impl FnOnce() -> Uuid) {
         let rpc = self.call.rpc();
         if rpc.effect != RpcEffect::Changes {
             return;
@@ -48,7 +47,7 @@ impl Request {
         self.call.identify(|| call.to_string());
         let is_recognized =
             self.call.is_repeatable() || matches!(self.call, Call::TerminateWorkflowExecution(_));
-        if is_recognized && protocol >= wire::ATTEMPTS {
+        if is_recognized {
             self.attempt = Some(CallAttempt { call, lost: 0, timeout: self.deadline.since(now) });
         }
     }

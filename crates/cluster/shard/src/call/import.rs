@@ -41,14 +41,12 @@ pub enum ImportStep {
     Return,
     /// Deletes an imported run that was not activated yet, or a closed run that came from a file.
     Discard,
-    /// Reads a standalone execution, also from a frozen shard. The answer is [`StandaloneRows`]. Since
-    /// [`everspan_types::wire::STANDALONE_IMPORTS`].
+    /// Reads a standalone execution, also from a frozen shard. The answer is [`StandaloneRows`].
     ExportStandalone,
-    /// Creates a standalone execution, unless the run exists. Since the same protocol as `ExportStandalone`.
+    /// Creates a standalone execution, unless the run exists.
     Standalone(StandaloneRows),
     /// Marks the history of a run that will not execute here as complete, like `Keep`. But the run does not become the
-    /// latest of its workflow ID, even if that ID has no other run. Since
-    /// [`everspan_types::wire::COMPLETED_RETENTION`].
+    /// latest of its workflow ID, even if that ID has no other run.
     KeepReplaced,
 }
 

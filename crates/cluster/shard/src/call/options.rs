@@ -1,7 +1,7 @@
 //! The options of a call for which Temporal's API has no field.
 //!
-//! Clients and earlier releases carry them in strings of the API's messages. Only this module reads those. The strings
-//! stay in the message, so request IDs still deduplicate, and a leader of an earlier release finds them.
+//! Clients carry them in strings of the API's messages. Only this module reads those. The strings
+//! stay in the message, so request IDs still deduplicate.
 
 use everspan_types::{NamespaceId, ResponseId, Time, reset_guard, retry_now::RetryScope};
 

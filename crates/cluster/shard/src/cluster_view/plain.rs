@@ -25,7 +25,6 @@ pub struct PlainView {
     pub archival: ByNamespace<Archival>,
     pub is_suspended: ByNamespace<bool>,
     pub notifications_max: u64,
-    pub may_compress: bool,
 }
 
 impl PlainView {
@@ -54,7 +53,6 @@ impl Default for PlainView {
             archival: Box::new(|_| Archival::None),
             is_suspended: Box::new(|_| false),
             notifications_max: u64::MAX,
-            may_compress: true,
         }
     }
 }
@@ -102,10 +100,6 @@ impl ClusterView for PlainView {
 
     fn notifications_max(&self) -> u64 {
         self.notifications_max
-    }
-
-    fn may_compress(&self) -> bool {
-        self.may_compress
     }
 
     fn freeze_order(&self) -> FreezeOrder {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Result, Time, checksum, wire::BOOKMARKS};
+use everspan_types::{Result, Time, checksum};
 
 use crate::{
     rows::bookmark::{Bookmark, SeenRun},
@@ -14,7 +14,7 @@ impl Run {
     /// Builds a page or long-poll token from a read `position` and a fingerprint of the run. An empty position gives an
     /// empty token. `batch` has changes that are not yet written.
     pub(crate) fn bookmark(&self, shard: &Shard, batch: &Batch, position: Bytes) -> Result<Bytes> {
-        if position.is_empty() || shard.store.view.protocol() < BOOKMARKS {
+        if position.is_empty() {
             return Ok(position);
         }
         Ok(Bookmark { position, seen: Some(self.seen_run(shard, batch)?) }.to_bytes())

@@ -12,7 +12,6 @@ use everspan_types::{
     Offer, Result, Time, Usage,
     failure::FailureRecord,
     panics::{FatalSection, failpoint},
-    wire::{FAILURE_RECORDS, SCHEDULE_FILTERS, VERSIONS},
 };
 use everspan_visibility as visibility;
 
@@ -25,9 +24,6 @@ use crate::{
     telemetry::closed_workflows::ClosedWorkflow,
     usage,
 };
-
-/// The first protocol in which a run's external payloads have rows.
-const EXTERNAL_PAYLOAD_ROWS: u8 = VERSIONS;
 
 impl Run {
     /// Changes the run and adds the resulting rows and effects to `out`.
@@ -126,7 +122,7 @@ impl Run {
             return offers.put(out);
         }
         if t.closed && !self.state.is_standalone() {
-            let failure = self.record_failure(shard, &t.events);
+            let failure = self.record_failure(&t.events);
             out.effects.push(Effect::Closed(ClosedWorkflow::new(&self.state.info, failure)));
         }
         for &(task, kind) in &t.timeouts {
@@ -185,16 +181,9 @@ impl Run {
 
     /// If `events` end the run with a failure, stores its summary in the run's search attributes and returns it. Call
     /// it before the rows are written.
-    pub(crate) fn record_failure(
-        &mut self,
-        shard: &Shard,
-        events: &[HistoryEvent],
-    ) -> Option<FailureRecord> {
+    pub(crate) fn record_failure(&mut self, events: &[HistoryEvent]) -> Option<FailureRecord> {
         let record = execution::failure_record(&self.state, events)?;
-        // Earlier releases would show the attributes to all clients.
-        if shard.store.view.protocol() >= FAILURE_RECORDS {
-            record.add_to(&mut self.state.info.search_attributes);
-        }
+        record.add_to(&mut self.state.info.search_attributes);
         Some(record)
     }
 
@@ -202,11 +191,7 @@ impl Run {
     pub(crate) fn record_rows(&mut self, shard: &mut Shard, out: &mut Outcome) {
         let run_id = self.id();
         self.charge(shard, usage::of_run(&self.state.info));
-        let protocol = shard.store.view.protocol();
-        let mut rows = self.state.take_split_rows(protocol, &mut self.details);
-        if protocol >= EXTERNAL_PAYLOAD_ROWS {
-            self.state.take_changed_external_payloads(&mut rows);
-        }
+        let rows = self.state.take_split_rows(&mut self.details);
         for (row, value) in rows {
             out.batch.set(keys::in_run(run_id, row), value.map(Bytes::from));
         }
@@ -300,7 +285,7 @@ impl Run {
             self.retention_wake(shard, next_worker_check).into_iter().chain(next).min()
         };
         if desired != stored {
-            shard.wakes.move_wake(&shard.store, &mut self.state.info, desired, batch);
+            shard.wakes.move_wake(&mut self.state.info, desired, batch);
         }
     }
 
@@ -319,7 +304,7 @@ impl Run {
     pub(crate) fn write_list_record(&mut self, shard: &mut Shard, batch: &mut Batch) {
         let _fatal = FatalSection::enter_for_change();
         let mut new = list_record::record(&self.state);
-        if self.state.schedule.is_some() && shard.store.view.protocol() >= SCHEDULE_FILTERS {
+        if self.state.schedule.is_some() {
             list_record::add_schedule_progress(&mut new, &self.state);
         }
         shard.store.lists.record_change(self.record.as_ref(), Some(&new));

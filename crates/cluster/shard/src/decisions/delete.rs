@@ -86,7 +86,7 @@ impl Run {
             out.batch.set(key, value);
         }
         self.record = None;
-        shard.wakes.move_wake(&shard.store, &mut self.state.info, None, &mut out.batch);
+        shard.wakes.move_wake(&mut self.state.info, None, &mut out.batch);
         let missing = self.key().not_found();
         for call in self.waiting_calls() {
             out.effects.push(Effect::Reply(call, Err(missing.clone())));

@@ -60,9 +60,7 @@ impl Run {
     /// from a backup into a namespace, whichever is later. Such a restore may have kept the run ID.
     pub(crate) fn last_rewind(&self, shard: &Shard) -> Option<Rewind> {
         let restore = self.state.import.as_ref().and_then(|import| match import.stage {
-            ImportStage::Begun { at, .. }
-                if import.source == BACKUP_SOURCE && shard.store.stores_rewinds() =>
-            {
+            ImportStage::Begun { at, .. } if import.source == BACKUP_SOURCE => {
                 Some(Rewind { until: at.max(time_in(self.id())), recorded_at: at })
             }
             _ => None,
@@ -154,9 +152,7 @@ impl Run {
         let evictions = self.load_evictions(cx.shard)?;
         evictions.clean.add(rewind, cache);
         evictions.is_dropping = true;
-        if cx.shard.store.stores_rewinds() {
-            cx.out.batch.put(key, evictions.clean.to_bytes());
-        }
+        cx.out.batch.put(key, evictions.clean.to_bytes());
         self.release_held_tasks(cx.shard, cx.out);
         match call {
             Call::RespondWorkflowTaskFailed(_) => {

@@ -156,10 +156,7 @@ impl Run {
                 if was_latest && !is_latest {
                     out.batch.delete(keys::current(self.state.info.namespace, self.workflow_id()));
                 }
-                // Otherwise a check of its waits does that, once all nodes know the attribute.
-                if shard.store.checks_waits() {
-                    self.state.index_mode();
-                }
+                self.state.index_mode();
                 if self.state.is_from_file() && self.state.info.close_time.is_some() {
                     self.check_relatives(shard, out);
                 }
@@ -169,9 +166,7 @@ impl Run {
                 }
                 self.release_all_permits(shard, out);
                 // No change follows that would do it.
-                if shard.store.indexes_priority() {
-                    self.state.index_priority();
-                }
+                self.state.index_priority();
                 shard.store.mark_pending(&self.state, &mut out.batch);
             }
             ImportStep::Begin => self.begin_import(shard, now, out)?,
@@ -264,7 +259,7 @@ impl Run {
         let limits = shard.limits_of(self.state.info.namespace);
         self.state.import_events(&events, raw.len(), &limits)?;
         shard.summaries.open_runs.delta += usage::of_run(&self.state.info).open - before;
-        self.record_failure(shard, &events);
+        self.record_failure(&events);
         shard.store.chain_later(self.id(), raw.len());
         let mut rest = events;
         while !rest.is_empty() {

@@ -13,7 +13,6 @@ use everspan_execution::{
 use everspan_types::{
     Error, Result, TaskRef, Time,
     concurrency::{KnownLimits, LimitStatus},
-    wire::ANCESTRIES,
 };
 
 use crate::{
@@ -276,7 +275,7 @@ impl Run {
 
     /// Makes a child workflow ask who its ancestors are, since one of them may lend it a concurrency permit.
     pub(crate) fn request_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
-        for request in shard.gates.lineage_requests(&shard.store, &self.state) {
+        for request in shard.gates.lineage_requests(&self.state) {
             shard.messages.post(&shard.store, &request, out);
         }
     }
@@ -284,10 +283,8 @@ impl Run {
     /// Tells the run's children who their ancestors are, before this run is deleted. This also happens in a namespace
     /// without concurrency limits.
     pub(crate) fn hand_down_lineage(&self, shard: &mut Shard, out: &mut Outcome) {
-        if shard.store.view.protocol() >= ANCESTRIES {
-            for request in self.state.requests_for_children(&[]) {
-                shard.messages.post(&shard.store, &request, out);
-            }
+        for request in self.state.requests_for_children(&[]) {
+            shard.messages.post(&shard.store, &request, out);
         }
     }
 

@@ -143,12 +143,8 @@ impl Run {
         self.started_event(shard, false)?;
 
         // Nothing fails from here on.
-        if shard.store.checks_waits() {
-            // The new run adopts its children before this run's close policies reach them.
-            child_checks.iter().for_each(|check| shard.messages.post(&shard.store, check, out));
-        } else if !child_checks.is_empty() {
-            shard.store.lists.defer_wait_check();
-        }
+        // The new run adopts its children before this run's close policies reach them.
+        child_checks.iter().for_each(|check| shard.messages.post(&shard.store, check, out));
         let to = ResetTo { run_id: new_run, from_event_id: from };
         let own_to = (base_id == self.id()).then(|| to.clone());
         if self.state.is_running() {

@@ -8,7 +8,7 @@ use everspan_execution::{
     state::schedule::Schedule,
 };
 use everspan_proto::{enums::WorkflowExecutionStatus as Status, workflowservice as api};
-use everspan_types::{Error, NamespaceId, Result, RunId, Time, wire::VERDICTS};
+use everspan_types::{Error, NamespaceId, Result, RunId, Time};
 
 use crate::{
     call::{Call, CallId, Reply},
@@ -258,10 +258,7 @@ impl Run {
             shard.messages.post(&shard.store, message, out);
         }
         self.record_measurements(&done.measurements, out);
-        // Nodes of earlier releases would show the search attribute to clients.
-        if shard.store.view.protocol() >= VERDICTS {
-            self.state.report_skips(now, skipped);
-        }
+        self.state.report_skips(now, skipped);
         shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
         self.record_wake(shard, None, &mut out.batch);
         self.record_rows(shard, out);
@@ -274,7 +271,7 @@ impl Run {
     pub(crate) fn wake_schedule(&mut self, shard: &mut Shard, now: Time, out: &mut Outcome) {
         // The wake-up row that fired is used up.
         let at = self.state.info.wake_at;
-        shard.wakes.move_wake(&shard.store, &mut self.state.info, None, &mut out.batch);
+        shard.wakes.move_wake(&mut self.state.info, None, &mut out.batch);
         if let Err(error) = self.change_schedule(shard, now, out, |_| Ok(())) {
             // Only for a finished schedule that cannot be deleted. Its wake-up row stays and fires
             // again.

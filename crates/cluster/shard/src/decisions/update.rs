@@ -17,7 +17,7 @@ use everspan_proto::{
     update::{Outcome as UpdateOutcome, UpdateRef, WaitPolicy, outcome::Value},
     workflowservice as api,
 };
-use everspan_types::{Error, Result, Time, wire::BLOCKED_UPDATES};
+use everspan_types::{Error, Result, Time};
 
 use crate::{
     call::{Call, Reply, Request, multi_operation},
@@ -107,7 +107,7 @@ impl Run {
         event_ids.retain(|id| self.stream_polls.get(id) == Some(&false));
         let is_full = event_ids.len() >= shard.limits.updates_in_flight_max;
         event_ids.retain(|id| self.state.streaks.get(id).is_none());
-        if !is_full || event_ids.is_empty() || shard.store.view.protocol() < BLOCKED_UPDATES {
+        if !is_full || event_ids.is_empty() {
             return Ok(());
         }
         self.change(shard, now, out, |t| {

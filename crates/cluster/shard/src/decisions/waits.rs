@@ -231,15 +231,12 @@ impl Run {
             };
             reports.push(Body::ChildStarted { run_id: first_run_id, header });
         }
-        // This node may learn of an upgrade later than the sender's.
-        let knows_missing =
-            shard.store.checks_waits() || matches!(message.body, Body::CheckChild { .. });
         match last.filter(|last| last.close_time.is_some() && last.new_run_id.is_empty()) {
             Some(Info { run_id, next_event_id, .. }) => {
                 let event = Box::new(shard.store.event(run_id, next_event_id - 1)?);
                 reports.push(Body::ChildClosed { first_run_id, run_id, event });
             }
-            None if !is_open && knows_missing => reports.push(Body::Missing { has_started: true }),
+            None if !is_open => reports.push(Body::Missing { has_started: true }),
             None => {}
         }
         let mut out = Outcome::default();

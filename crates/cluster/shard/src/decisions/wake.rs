@@ -33,7 +33,7 @@ impl Run {
             }
             if is_woken {
                 // The wake-up row that fired is used up.
-                shard.wakes.move_wake(&shard.store, &mut self.state.info, None, &mut out.batch);
+                shard.wakes.move_wake(&mut self.state.info, None, &mut out.batch);
             }
             let woken = self.change(shard, now, &mut out, |tx| {
                 tx.wake();

@@ -10,7 +10,7 @@ use everspan_execution::{
     message::{Body, Message},
 };
 use everspan_storage::Table;
-use everspan_types::{Error, Result, wire::PERMIT_AUDITS};
+use everspan_types::{Error, Result};
 use tracing::error;
 
 use super::{GateLimit, Gates};
@@ -134,9 +134,6 @@ impl Gates {
         let Some(mut audit) = self.audit.clone().filter(|_| self.needs_audit()) else {
             return Ok(None);
         };
-        if store.view.protocol() < PERMIT_AUDITS {
-            return Ok(Some(ScanStep::WAIT));
-        }
         let (mut due, mut has_more) = (Vec::new(), true);
         for _ in 0..KEYS_AT_ONCE {
             let before = audit.next.clone();

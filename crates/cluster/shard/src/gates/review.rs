@@ -9,7 +9,6 @@ use everspan_storage::Batch;
 use everspan_types::{
     NamespaceId, Result, Time,
     concurrency::{ConcurrencyLimits, KnownLimits},
-    wire::PERMIT_AUDITS,
 };
 use everspan_visibility::{Cursor, Query};
 use tracing::error;
@@ -78,9 +77,9 @@ impl Gates {
     /// Builds the messages by which a child workflow asks for its ancestors, which may lend it a permit: see
     /// [`State::lineage_requests`]. In a namespace that never had a concurrency limit, only a run without stored
     /// ancestors asks, since they may be gone when a limit comes.
-    pub(crate) fn lineage_requests(&self, store: &ShardStore, state: &State) -> Vec<Message> {
-        let may_borrow = store.view.protocol() >= PERMIT_AUDITS
-            && (state.lacks_ancestry() || self.limits(state.info.namespace) != KnownLimits::None);
+    pub(crate) fn lineage_requests(&self, state: &State) -> Vec<Message> {
+        let may_borrow =
+            state.lacks_ancestry() || self.limits(state.info.namespace) != KnownLimits::None;
         if may_borrow { state.lineage_requests() } else { Vec::new() }
     }
 }
@@ -147,7 +146,7 @@ fn review_runs(
                     ));
                 }
                 if counts_workflows {
-                    due.extend(gates.lineage_requests(store, &run.state));
+                    due.extend(gates.lineage_requests(&run.state));
                 }
             }
             Ok(None) => {}

@@ -1,47 +1,23 @@
-//! Every released request converts to the current form and back, and the current encoding does not change.
+//! The encoding of requests between nodes does not change.
 
 use everspan_types::{
     Error, ShardId, Time,
     concurrency::{ConcurrencyScope, GateName},
-    golden::{MessageSamples, from_text},
+    golden::MessageSamples,
     run_report::{ActivityErrors, PendingTimer, RunReport, RunSize},
-    wire::{PROTOCOL, PROTOCOL_OLDEST, TAGGED_OPTIONS, Tagged},
+    wire::Tagged,
 };
 
 use super::{NAMESPACE, RUN};
 use crate::{
     BlockersCall, ReplicaDetails, RunReportQuery,
     call::{Request, ShardCall, signal_guard},
-    node::wire::{
-        ReceivedRequest, SentRequest, decode_request, encode_for_node, encode_for_shard,
-        node_requests::NodeRequest, transmit_request,
-    },
-    replica::message::{FromResponse, ShardRequest, ShardResponse, request::ShardRead},
+    node::wire::{SentRequest, node_requests::NodeRequest, transmit_request},
+    replica::message::{ShardRequest, request::ShardRead},
     store::replaceable::{ReplaceablePage, ReplaceableQuery},
-    summaries::{
-        overlaps::RunOverlaps,
-        stuck::{StuckExtensions, StuckFacts},
-    },
+    summaries::stuck::{StuckExtensions, StuckFacts},
     telemetry::traffic::{TrafficReport, TrafficRow},
 };
-
-fn released_requests() -> impl Iterator<Item = Vec<u8>> {
-    let rows = from_text(include_str!("../../tests/golden/shard-questions.v2.hex"));
-    rows.expect("a golden file").into_iter().map(|(_, raw)| raw)
-}
-
-fn decode(raw: &[u8]) -> ReceivedRequest {
-    decode_request(raw, Time::ZERO).expect("valid bytes").0.expect("a known request")
-}
-
-fn encode(request: &ReceivedRequest, protocol: u8) -> Option<Vec<u8>> {
-    Some(match request {
-        ReceivedRequest::Shard(shard, request) => {
-            encode_for_shard(*shard, request, Time::ZERO, protocol).ok()?.0.into()
-        }
-        ReceivedRequest::Node(request) => encode_for_node(request.clone(), protocol).into(),
-    })
-}
 
 fn guarded_signal() -> Request {
     let signal = signal_guard::request(&RUN.to_string()).into_call();
@@ -49,23 +25,8 @@ fn guarded_signal() -> Request {
 }
 
 #[test]
-fn legacy_requests_round_trip_through_the_current_encoding() {
-    for raw in released_requests() {
-        let request = decode(&encode(&decode(&raw), PROTOCOL).unwrap());
-        let mut encodings =
-            (PROTOCOL_OLDEST..TAGGED_OPTIONS).filter_map(|old| encode(&request, old));
-        assert!(encodings.any(|again| again == raw), "{request:?}");
-    }
-}
-
-#[test]
 fn golden_shard_request_encoding_is_unchanged() {
-    let signal = ReceivedRequest::Shard(ShardId(1), ShardRequest::Call(guarded_signal()));
-    let requests: Vec<_> = released_requests().map(|raw| decode(&raw)).chain([signal]).collect();
-    let sent = requests.iter().map(|request| match request {
-        ReceivedRequest::Shard(shard, request) => SentRequest::new(*shard, request, Time::ZERO),
-        ReceivedRequest::Node(request) => SentRequest::Node(request.clone()),
-    });
+    let signal = ShardRequest::Call(guarded_signal());
     let run = BlockersCall { namespace: NAMESPACE, workflow_id: "order".into(), run_id: Some(RUN) };
     let report_request =
         ShardRequest::Read(ShardRead::RunReport(RunReportQuery { run, activity: Some(5) }));
@@ -78,7 +39,8 @@ fn golden_shard_request_encoding_is_unchanged() {
         ..RunSize::default()
     };
     MessageSamples::default()
-        .and(sent)
+        .and(super::first_requests())
+        .and([SentRequest::new(ShardId(1), &signal, Time::ZERO)])
         .and([StuckFacts::default()])
         .and([
             SentRequest::Node(NodeRequest::DetailedStatuses {}),
@@ -157,31 +119,13 @@ fn golden_run_size_encoding_is_unchanged() {
 }
 
 #[test]
-fn call_options_and_unknown_outcome_error_round_trip_in_every_protocol() {
+fn call_options_and_unknown_outcome_error_survive_their_encoding() {
     assert!(guarded_signal().options.is_some());
-    for protocol in PROTOCOL_OLDEST..=PROTOCOL {
-        let sent = ShardRequest::Call(guarded_signal());
-        let (_, received, encoding) = transmit_request(ShardId(1), &sent, protocol).unwrap();
-        assert!(matches!(received, ShardRequest::Call(call) if call == guarded_signal()));
-        let raw = encoding.encode(Err(Error::OutcomeUnknown));
-        assert_eq!(encoding.decode(&sent, &raw).err(), Some(Error::OutcomeUnknown));
-        let is_text = matches!(sent.decode_response(&raw), Err(Error::Unavailable(_)));
-        assert_eq!(is_text, protocol < TAGGED_OPTIONS);
-    }
-}
-
-#[test]
-fn stuck_report_carries_only_the_fields_that_its_protocol_supports() {
-    let (cut, overlaps) = ([NAMESPACE].into(), Some(RunOverlaps::default()));
-    let facts = StuckFacts { cut, tasks: vec![3], overlaps, ..StuckFacts::default() };
-    for protocol in 8..=PROTOCOL {
-        let (_, request, encoding) =
-            transmit_request(ShardId(1), &ShardRequest::Stuck(None), protocol).unwrap();
-        let raw = encoding.encode(Ok(ShardResponse::Stuck(facts.clone())));
-        let found = encoding.decode(&request, &raw).and_then(StuckFacts::from_response).unwrap();
-        let has = [found.cut == facts.cut, found.tasks == facts.tasks, found.overlaps.is_some()];
-        assert_eq!(has, [9, 11, 12].map(|since| protocol >= since));
-    }
+    let sent = ShardRequest::Call(guarded_signal());
+    let (_, received) = transmit_request(ShardId(1), &sent).unwrap();
+    assert!(matches!(received, ShardRequest::Call(call) if call == guarded_signal()));
+    let response = crate::transmit_response(&sent, Err(Error::OutcomeUnknown));
+    assert_eq!(response.err(), Some(Error::OutcomeUnknown));
 }
 
 #[test]

@@ -11,13 +11,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, ShardId, wire::NAMESPACE_TURNS};
+use everspan_types::{Error, Result, ShardId};
 use serde::{Deserialize, Serialize};
 use tracing::error;
 
 use self::overtaking::Overtaking;
 use crate::{
-    messages::MessageState,
     outcome::Outcome,
     rows::{ReadRows, keys, shard_message::ShardMessage},
     store::{ShardStore, shard_messages::DELIVERY_MAX},
@@ -37,9 +36,6 @@ pub struct Delivery {
     /// The messages with their sequence numbers, in order. They are followed by [`ShardMessage::Early`] copies: later
     /// messages that may overtake the backlog.
     pub messages: Vec<(u64, ShardMessage)>,
-    /// The number of the sending shard's last backup cut (a marker of one consistent point in all shards); see
-    /// [`crate::MessageState::cut_at`].
-    pub cut: u64,
 }
 
 /// The receiver's answer to a [`Delivery`].
@@ -47,8 +43,8 @@ pub struct Delivery {
 pub struct Receipt {
     /// The receiver has applied all of the sender's messages up to this sequence number.
     pub last: u64,
-    /// The number of the receiving shard's last backup cut (a marker of one consistent point in all shards).
-    pub cut: u64,
+    /// Always 0. It keeps the encoding between nodes.
+    pub unused: u64,
 }
 
 /// Delivery state of the messages to one shard.
@@ -111,12 +107,7 @@ impl Outbox {
     ///
     /// # Errors
     /// If rows cannot be read.
-    pub fn next(
-        &mut self,
-        store: &ShardStore,
-        message_state: &MessageState,
-        to: ShardId,
-    ) -> Result<Option<Delivery>> {
+    pub fn next(&mut self, store: &ShardStore, to: ShardId) -> Result<Option<Delivery>> {
         let start = self.first_undelivered_key(to);
         let Some(queue) = self.queues.get_mut(&to).filter(|queue| !queue.is_busy) else {
             return Ok(None);
@@ -143,11 +134,9 @@ impl Outbox {
                 .map_err(|e| Error::internal(format!("message {sequence}: {e}")))?;
             messages.push((sequence, message));
         }
-        if store.view.protocol() >= NAMESPACE_TURNS {
-            queue.overtaking.add_copies(&store.table, (to, queue.committed), &mut messages);
-        }
+        queue.overtaking.add_copies(&store.table, (to, queue.committed), &mut messages);
         queue.is_busy = true;
-        Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
+        Ok(Some(Delivery { from: store.id, messages }))
     }
 
     /// Builds the next delivery after [`Outbox::next`] failed on a permanently unreadable row. The delivery has one
@@ -155,7 +144,6 @@ impl Outbox {
     pub(crate) fn next_past_damage(
         &mut self,
         store: &ShardStore,
-        message_state: &MessageState,
         to: ShardId,
     ) -> Result<Option<Delivery>> {
         let start = self.first_undelivered_key(to);
@@ -180,7 +168,7 @@ impl Outbox {
         }
         queue.is_busy = true;
         let messages = vec![(sequence, message.unwrap_or(ShardMessage::Unreadable))];
-        Ok(Some(Delivery { from: store.id, messages, cut: message_state.cut }))
+        Ok(Some(Delivery { from: store.id, messages }))
     }
 
     /// Records why a delivery failed. Call [`Outbox::end_delivery`] next.

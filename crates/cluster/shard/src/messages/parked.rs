@@ -76,7 +76,7 @@ impl MessageState {
     pub(crate) fn park(&mut self, store: &ShardStore, message: &Message) -> Option<Outcome> {
         let count: usize = self.parked.values().map(VecDeque::len).sum();
         let is_leaving = store.slots.quiet.has(slot(message.namespace, &message.workflow_id));
-        if count >= PARKED_MAX || is_leaving || !store.checks_waits() {
+        if count >= PARKED_MAX || is_leaving {
             return None;
         }
         let last = self.parked.values().filter_map(VecDeque::back).max();

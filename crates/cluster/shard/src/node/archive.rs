@@ -43,8 +43,7 @@ impl Shards {
         (self.routes().shards().collect(), version)
     }
 
-    /// Sends a request about archiving to one shard. All nodes must support `wire::ARCHIVES`, as they do once an
-    /// archive exists.
+    /// Sends a request about archiving to one shard.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the shard has no leader, or cannot write. `INTERNAL` if it cannot read its rows.

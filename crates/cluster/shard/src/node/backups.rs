@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everspan_storage::Page;
-use everspan_types::{Error, Result, ShardId, wire::CACHE_EVICTIONS};
+use everspan_types::{Error, Result, ShardId};
 use futures::future::try_join_all;
 use tokio::time::Instant;
-use tracing::warn;
 use uuid::Uuid;
 
 use crate::{
@@ -48,14 +47,6 @@ impl Shards {
         self.request_on(node, shard, &requests::rows(index, from), RESPONSE_TIMEOUT).await
     }
 
-    /// Writes a backup cut (a marker of one consistent point in all shards) into a shard's log.
-    ///
-    /// # Errors
-    /// If it has no leader.
-    pub async fn cut(&self, shard: ShardId, number: u64) -> Result<()> {
-        self.request_leader(shard, &requests::cut(number), RESPONSE_TIMEOUT).await
-    }
-
     /// Does a step of restoring a shard from a backup.
     ///
     /// # Errors
@@ -92,12 +83,6 @@ impl Shards {
     /// # Errors
     /// As [`Shards::follow`].
     pub async fn record_rewind(&self) -> Result<()> {
-        if self.routes().peers().protocol() < CACHE_EVICTIONS {
-            warn!(
-                "some nodes cannot make workers drop their cached workflows: restart every worker"
-            );
-            return Ok(());
-        }
         let shards: Vec<ShardId> = self.routes().shards().collect();
         let steps = shards.into_iter().map(|shard| self.follow(shard, 0, FollowStep::Rewind));
         try_join_all(steps).await.map(drop)

@@ -416,7 +416,7 @@ impl Shards {
         let until = instant(request.deadline);
         let peers = self.inner.routes.peers();
         if !peers.is_alone() || !request.call.is_answered_at_once() {
-            request.identify(now(), peers.protocol(), Uuid::new_v4);
+            request.identify(now(), Uuid::new_v4);
         }
         let mut search = SlotSearch::new(until);
         loop {

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use everspan_types::{Result, ShardId, wire::CONTINUOUS_BACKUPS};
+use everspan_types::{Result, ShardId};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -48,22 +48,12 @@ struct HoldResponses {
 }
 
 impl Shards {
-    /// True if all nodes support the brief pause of commits that creates a restore point.
-    #[must_use]
-    pub fn can_hold(&self) -> bool {
-        let peers = self.routes().peers();
-        peers.is_alone() || peers.protocol() >= CONTINUOUS_BACKUPS
-    }
-
     /// Collects the log status of all shards, without waking idle ones. `kept` has a log index for some shards: their
     /// replicas keep the entries from that index on for the backup, and free the earlier ones.
     ///
     /// # Errors
-    /// If a shard has no leader, or the cluster has nodes of an earlier release.
+    /// If a shard has no leader.
     pub async fn report_logs(&self, kept: &[(ShardId, u64)]) -> Result<LogReport, VoidCut> {
-        if !self.can_hold() {
-            return Err(VoidCut::OldNodes);
-        }
         let routes = self.routes();
         let shards: Vec<ShardId> = routes.shards().collect();
         let mut nodes: BTreeSet<u64> = shards.iter().flat_map(|id| routes.replicas(*id)).collect();
@@ -119,7 +109,7 @@ impl Shards {
         let took = began.elapsed();
         let end = |shard| {
             let index = held.get(&shard).map_or(0, |(at, _)| at.index);
-            HoldStep::End { token, index, is_written: false }
+            HoldStep::End { token, index, unused: false }
         };
         let ended = self.step_all(log_report, RESPONSE_TIMEOUT, end).await;
         if let Some(void) = void.or(ended.void) {
@@ -180,7 +170,7 @@ impl Shards {
         let answers = join_all(steps.iter().map(request)).await;
         let cut_entry = |(shard, step): &(ShardId, HoldStep)| match step {
             HoldStep::End { index, .. } => Some((u64::from(shard.0), *index)),
-            HoldStep::Begin { .. } | HoldStep::WriteCut { .. } => None,
+            HoldStep::Begin { .. } | HoldStep::Retired(_) => None,
         };
         // A hold must not wait for the log's thread, which may be writing.
         let fingerprints = match steps.iter().map(cut_entry).collect() {

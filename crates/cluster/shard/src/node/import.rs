@@ -5,7 +5,7 @@ use std::time::Duration;
 use everspan_execution::{
     import::ImportedRun, schedule::ScheduleSnapshot, state::import::ImportStage,
 };
-use everspan_types::{Error, NamespaceId, Result, wire};
+use everspan_types::{Error, NamespaceId, Result};
 
 use crate::{
     call::import::{
@@ -48,9 +48,6 @@ impl Shards {
     /// # Errors
     /// `ALREADY_EXISTS` if one has, and `UNAVAILABLE` if one has no leader.
     pub async fn check_run_id(&self, run: &ImportedRun) -> Result<()> {
-        if self.routes().peers().protocol() < wire::UNIQUE_RUN_IDS {
-            return Ok(());
-        }
         let request = requests::is_run_id_taken(run.clone());
         let send = |shard| self.request_leader(shard, &request, STEP_TIMEOUT);
         let (_, taken): (_, Vec<bool>) = self.request_from_all_slots(send).await?;

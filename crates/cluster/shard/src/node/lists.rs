@@ -8,9 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_types::{
-    Error, NamespaceId, PerNamespace, Result, ShardId, Slots, wire::MERGED_LISTS,
-};
+use everspan_types::{Error, NamespaceId, PerNamespace, Result, ShardId, Slots};
 use everspan_visibility::{
     self as visibility, Counts, Cursor, ListMerge, ListPage, Query, SourceRequest,
 };
@@ -199,7 +197,7 @@ impl Shards {
         after: &mut Option<Cursor>,
         limit: usize,
     ) -> Result<ListPage> {
-        let mut merges_on_nodes = self.routes().peers().protocol() >= MERGED_LISTS;
+        let mut merges_on_nodes = true;
         let mut moving_since = None;
         loop {
             let sources = self.list_sources(merges_on_nodes);

@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everspan_clock::monotonic_time;
-use everspan_types::{
-    ShardId,
-    wire::{SHARD_LOADS, SHARD_SIZES},
-};
+use everspan_types::ShardId;
 
 use crate::{
     node::{client::Shards, wire::node_requests},
@@ -26,16 +23,12 @@ impl Shards {
         led.map(|(shard, meter)| meter.read(*shard, now)).collect()
     }
 
-    /// The load of the shards that the given nodes lead. Omits nodes that do not reply. Empty while the cluster has
-    /// nodes of earlier releases.
+    /// The load of the shards that the given nodes lead. Omits nodes that do not reply.
     pub async fn loads(
         &self,
         nodes: impl IntoIterator<Item = u64>,
     ) -> BTreeMap<ShardId, ShardLoad> {
         let peers = self.routes().peers();
-        if !peers.is_alone() && peers.protocol() < SHARD_LOADS {
-            return BTreeMap::new();
-        }
         let requests = nodes.into_iter().map(|node| async move {
             if node == peers.me() {
                 return self.local_loads();
@@ -88,13 +81,9 @@ impl Shards {
         }
     }
 
-    /// The core counts and shard sizes of the given nodes. Omits nodes that do not reply. Empty while the cluster has
-    /// nodes of earlier releases.
+    /// The core counts and shard sizes of the given nodes. Omits nodes that do not reply.
     pub async fn sizes(&self, nodes: impl IntoIterator<Item = u64>) -> BTreeMap<u64, NodeSizes> {
         let peers = self.routes().peers();
-        if !peers.is_alone() && peers.protocol() < SHARD_SIZES {
-            return BTreeMap::new();
-        }
         let requests = nodes.into_iter().map(|node| async move {
             if node == peers.me() {
                 return Some((node, self.local_sizes()));

@@ -211,12 +211,6 @@ impl Shards {
 
     async fn statuses_of(&self, node: u64) -> Option<Vec<ReplicaStatus>> {
         let routes = self.routes();
-        if !routes.peers().may_send(everspan_types::wire::TAGGED_OPTIONS) {
-            return routes
-                .request_node(node, node_requests::Statuses {}, STATUS_TIMEOUT)
-                .await
-                .ok();
-        }
         let request = node_requests::DetailedStatuses {};
         let statuses = routes.request_node(node, request, STATUS_TIMEOUT).await.ok()?.into_iter();
         Some(

@@ -10,7 +10,7 @@ use everspan_types::{
 use crate::{node::client::Shards, replica::message::requests};
 
 impl Shards {
-    /// Sends a request about notifications to one shard. All nodes must support `wire::NOTIFICATIONS`.
+    /// Sends a request about notifications to one shard.
     ///
     /// # Errors
     /// `UNAVAILABLE` if the shard cannot write, or does not answer within `wait`. `INTERNAL` if it cannot read its

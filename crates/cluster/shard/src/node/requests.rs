@@ -8,7 +8,7 @@ impl Shards {
     /// Finds the run that applied a request, if that run is still stored.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if the shard has no leader.
+    /// `UNAVAILABLE` if the shard has no leader.
     pub async fn find_request(&self, query: RequestQuery) -> Result<Option<RunId>> {
         self.request_from_owner(
             query.namespace,

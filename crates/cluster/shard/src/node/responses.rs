@@ -13,7 +13,7 @@ use crate::{
     node::{
         client::Shards,
         wire::{
-            ReceivedRequest, decode_request,
+            ReceivedRequest, decode_request, encode_response,
             node_requests::{self as to, NodeCall, NodeRequest},
         },
     },
@@ -40,14 +40,13 @@ impl Shards {
     /// # Errors
     /// If the bytes are not a valid request.
     pub async fn answer(&self, raw_request: Bytes) -> RawResponse {
-        let (request, encoding) = decode_request(&raw_request, now())?;
-        Ok(match request {
+        Ok(match decode_request(&raw_request, now())? {
             Ok(ReceivedRequest::Shard(shard, request)) => {
-                encoding.encode(self.serve_shard(shard, request).await)
+                encode_response(self.serve_shard(shard, request).await)
             }
             // Boxed, so that the future of a call stays small.
             Ok(ReceivedRequest::Node(request)) => Box::pin(self.serve_node(request)).await,
-            Err(error) => encoding.encode(Err(error)),
+            Err(error) => encode_response(Err(error)),
         })
     }
 
@@ -76,7 +75,6 @@ impl Shards {
             NodeRequest::Taken { poll } => {
                 respond::<to::Taken>(Ok(self.locally_started_task(&poll).await))
             }
-            NodeRequest::Statuses {} => respond::<to::Statuses>(Ok(self.local_statuses().await)),
             NodeRequest::Loads {} => respond::<to::Loads>(Ok(self.local_loads())),
             NodeRequest::Sizes {} => respond::<to::Sizes>(Ok(self.local_sizes())),
             NodeRequest::Usage { position } => {

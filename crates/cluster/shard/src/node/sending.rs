@@ -75,14 +75,14 @@ impl Routes {
         request: &ShardRequest,
         wait: Duration,
     ) -> Result<ShardResponse> {
-        let (raw, encoding) = encode_for_shard(shard, request, now(), self.peers().protocol())?;
+        let raw = encode_for_shard(shard, request, now());
         let response = match request {
             ShardRequest::Rows { .. } => {
                 self.peers().request_bulk(node, Topic::Shards, raw, wait).await
             }
             _ => self.peers().request(node, Topic::Shards, raw, wait).await,
         };
-        encoding.decode(request, &response.map_err(|error| no_response_error(shard, error))?)
+        request.decode_response(&response.map_err(|error| no_response_error(shard, error))?)
     }
 
     /// Sends one request to another node, without retries.
@@ -97,7 +97,7 @@ impl Routes {
             NodeRequest::HandOver { shard, .. } | NodeRequest::LogRows { shard, .. } => shard,
             _ => ShardId(0),
         };
-        let raw = encode_for_node(request, self.peers().protocol());
+        let raw = encode_for_node(request);
         let response = self.peers().request(node, Topic::Shards, raw, wait).await;
         decode_result(&response.map_err(|error| no_response_error(shard, error))?)
     }
@@ -132,21 +132,8 @@ impl Shards {
         typed: &TypedRequest<T>,
         wait: Duration,
     ) -> Result<T> {
-        if let ShardRequest::Read(read) = &typed.request {
-            let (since, lack) = read.since();
-            self.check_protocol(since, lack)?;
-        }
         let send = |node| self.request_on(node, shard, typed, wait);
         self.routes().find(shard, Instant::now() + wait, true, send).await
-    }
-
-    /// Fails unless all nodes support protocol `since`. `lack` says, for the error message, what earlier releases
-    /// cannot do.
-    pub(super) fn check_protocol(&self, since: u8, lack: &str) -> Result<()> {
-        if self.routes().peers().may_send(since) {
-            return Ok(());
-        }
-        Err(Error::FailedPrecondition(format!("some nodes run an earlier release, which {lack}")))
     }
 }
 

@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{
-    NamespaceId, Result, Time,
-    statistics::Resolution,
-    wire::{STATISTICS, Tagged},
-};
+use everspan_types::{NamespaceId, Result, Time, statistics::Resolution, wire::Tagged};
 use futures::future::join_all;
 use tracing::debug;
 
@@ -46,9 +42,6 @@ impl Shards {
 
     async fn send_statistics(&self, namespace: NamespaceId) {
         let unsent = self.unsent_statistics();
-        if !self.stores_statistics() {
-            return unsent.lock().forget(namespace);
-        }
         let batches = unsent.lock().batches(namespace);
         let send = async {
             for _ in 0..batches {
@@ -62,11 +55,6 @@ impl Shards {
         if let Ok(Err(error)) = tokio::time::timeout(SEND_TIMEOUT, send).await {
             debug!(%namespace, %error, "the statistics of a namespace cannot be stored now");
         }
-    }
-
-    /// False while some nodes run an earlier release.
-    fn stores_statistics(&self) -> bool {
-        self.routes().peers().may_send(STATISTICS)
     }
 
     async fn change_statistics(
@@ -84,7 +72,7 @@ impl Shards {
     /// `UNAVAILABLE` if their shard has no leader.
     pub async fn delete_statistics(&self, namespace: NamespaceId) -> Result<()> {
         self.unsent_statistics().lock().forget(namespace);
-        while self.stores_statistics() && self.change_statistics(namespace, None).await? > 0 {}
+        while self.change_statistics(namespace, None).await? > 0 {}
         Ok(())
     }
 
@@ -92,7 +80,7 @@ impl Shards {
     /// counted. Returns since when the namespace is counted, if it is.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while some nodes run an earlier release. `UNAVAILABLE` if the shard has no leader.
+    /// `UNAVAILABLE` if the shard has no leader.
     pub async fn read_statistics(
         &self,
         namespace: NamespaceId,

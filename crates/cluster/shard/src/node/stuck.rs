@@ -6,7 +6,6 @@ use everspan_execution::{RunBlockers, RunDependency};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
     run_report::{RunReport, RunSize},
-    wire::{QUEUE_LISTS, QUEUE_REPORTS, STUCK_REPORTS},
 };
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
@@ -30,19 +29,18 @@ impl Shards {
     /// The stuck runs of a namespace, or of all, by shard. None stands for a shard whose leader does not answer.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `INTERNAL` if a shard cannot read its rows.
+    /// `INTERNAL` if a shard cannot read its rows.
     pub async fn stuck(
         &self,
         namespace: Option<NamespaceId>,
     ) -> Result<Vec<(ShardId, Option<StuckFacts>)>> {
-        self.check_protocol(STUCK_REPORTS, "cannot report stuck executions")?;
         self.request_from_leaders(requests::stuck(namespace), namespace.is_none()).await
     }
 
     /// What blocks one run. None if there is no such run.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `UNAVAILABLE` if its shard has no leader.
+    /// `UNAVAILABLE` if its shard has no leader.
     pub async fn blockers(&self, call: BlockersCall) -> Result<Option<RunBlockers>> {
         let shard = self.of(call.namespace, &call.workflow_id);
         self.request_leader(shard, &requests::blockers(call), LEADER_SEARCH_TIMEOUT).await
@@ -57,28 +55,20 @@ impl Shards {
         self.request_leader(shard, &requests::run_report(query), LEADER_SEARCH_TIMEOUT).await
     }
 
-    /// Everything about a run that has a limit. None if it is closed or missing. While nodes of earlier releases are
-    /// there, it has only the size of the history.
+    /// Everything about a run that has a limit. None if it is closed or missing.
     ///
     /// # Errors
     /// As for [`Self::blockers`].
     pub async fn run_size(&self, run: BlockersCall) -> Result<Option<RunSize>> {
-        let (shard, request) =
-            (self.of(run.namespace, &run.workflow_id), requests::run_size(run.clone()));
-        match self.request_leader(shard, &request, LEADER_SEARCH_TIMEOUT).await {
-            Err(everspan_types::Error::FailedPrecondition(_)) => {
-                let report = self.run_report(RunReportQuery { run, activity: Some(0) }).await?;
-                Ok(report.and_then(|report| report.size))
-            }
-            size => Ok(size?.map(|size| size.0)),
-        }
+        let (shard, request) = (self.of(run.namespace, &run.workflow_id), requests::run_size(run));
+        Ok(self.request_leader(shard, &request, LEADER_SEARCH_TIMEOUT).await?.map(|size| size.0))
     }
 
     /// The next retryable attempts of lost worker processes, from each shard that has a leader. Call it after
     /// [`Self::stuck`], which makes a new leader find its long-running attempts.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there.
+    /// As for [`Self::stuck`].
     pub async fn lost_attempts(&self, query: LostAttemptsQuery) -> Result<Vec<LostAttempt>> {
         let found = self.request_from_leaders(requests::lost_attempts(query), false).await?;
         Ok(found.into_iter().filter_map(|(_, attempts)| attempts).flatten().collect())
@@ -97,15 +87,11 @@ impl Shards {
     /// shard whose leader does not answer.
     ///
     /// # Errors
-    /// `FAILED_PRECONDITION` while nodes of earlier releases are there. `INTERNAL` if a shard cannot read its rows.
+    /// `INTERNAL` if a shard cannot read its rows.
     pub async fn backlogs(
         &self,
         namespace: Option<NamespaceId>,
     ) -> Result<Vec<(ShardId, Option<BacklogReport>)>> {
-        match namespace {
-            Some(_) => self.check_protocol(QUEUE_LISTS, "cannot list task queues")?,
-            None => self.check_protocol(QUEUE_REPORTS, "cannot count the tasks of all queues")?,
-        }
         self.request_from_leaders(requests::backlogs(namespace), namespace.is_none()).await
     }
 

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use everspan_clock::monotonic_time;
-use everspan_types::{
-    NamespaceId,
-    wire::{TRAFFIC, Tagged},
-};
+use everspan_types::{NamespaceId, wire::Tagged};
 use futures::future::join_all;
 
 use crate::{
@@ -18,12 +15,11 @@ use crate::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Shards {
-    /// The traffic of the last minute, of one namespace or of all. It lacks the nodes that do not respond, and all other
-    /// nodes while the cluster has some of an earlier release.
+    /// The traffic of the last minute, of one namespace or of all. It lacks the nodes that do not respond.
     pub async fn cluster_traffic(&self, namespace: Option<NamespaceId>) -> ClusterTraffic {
         let peers = self.routes().peers();
         let mut others: Vec<u64> = peers.view().nodes().collect();
-        others.retain(|node| *node != peers.me() && peers.may_send(TRAFFIC));
+        others.retain(|node| *node != peers.me());
         let requests = others.into_iter().map(|node| async move {
             let request = node_requests::Traffic { namespace };
             let response = self.routes().request_node(node, request, RESPONSE_TIMEOUT).await;

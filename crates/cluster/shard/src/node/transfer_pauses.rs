@@ -2,7 +2,6 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use everspan_types::wire::TAGGED_OPTIONS;
 use futures::future::{join, join_all, pending};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,7 +32,7 @@ impl Shards {
         let (request, began) = (requests::pause_transfer(), Instant::now());
         let interval = PAUSE_LEASE / 3;
         // A longer read fits into no pause, and would only slow the transfer.
-        while began.elapsed() < PAUSE_MAX && self.routes().peers().may_send(TAGGED_OPTIONS) {
+        while began.elapsed() < PAUSE_MAX {
             let mut sent = Vec::new();
             for planned in self.moves() {
                 sent.push(timeout(

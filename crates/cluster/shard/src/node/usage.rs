@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{
-    SLOTS,
-    wire::{NAMESPACE_LIMITS, RESTING_PEERS},
-};
+use everspan_types::SLOTS;
 use futures::future::{join, join_all};
 use tracing::debug;
 
@@ -34,11 +31,9 @@ impl Shards {
             self.update_share();
             let view = views.borrow_and_update().clone();
             self.tally().totals.lock().keep(|node| view.has(node));
-            if peers.protocol() >= NAMESPACE_LIMITS {
-                let others = view.nodes().filter(|node| *node != peers.me());
-                let exchange = |node| join(self.fetch_usage_of(node), self.report_usage_to(node));
-                join_all(others.map(exchange)).await;
-            }
+            let others = view.nodes().filter(|node| *node != peers.me());
+            let exchange = |node| join(self.fetch_usage_of(node), self.report_usage_to(node));
+            join_all(others.map(exchange)).await;
             self.tally().totals.lock().end_exchange(everspan_clock::monotonic_time());
             // A node that has just started may lead a shard before the next regular exchange.
             if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, views.changed()).await {
@@ -58,9 +53,6 @@ impl Shards {
     /// Reports a change of this node's namespace usage to a node that may have stopped polling for it.
     async fn report_usage_to(&self, node: u64) {
         let peers = self.routes().peers();
-        if peers.protocol() < RESTING_PEERS {
-            return;
-        }
         let Some(change) = self.tally().totals.lock().exchange.unreported_change(node) else {
             return;
         };
@@ -78,8 +70,7 @@ impl Shards {
             match self.routes().request_node(node, request, RESPONSE_TIMEOUT).await {
                 Ok(page) => {
                     let has_more = page.has_more;
-                    let is_last =
-                        page.totals.is_empty() && self.routes().peers().protocol() >= RESTING_PEERS;
+                    let is_last = page.totals.is_empty();
                     let mut totals = self.tally().totals.lock();
                     if totals.position_of(node) != position {
                         // Another fetch, or the node's absence, has changed the totals that the page continues.

@@ -1,5 +1,4 @@
-//! Handles a shard's backup requests: marking one consistent point in all shards (a *cut*), copying data, and
-//! restoring. The decisions are in `backup`.
+//! Handles a shard's backup requests: copying data, and restoring. The decisions are in `backup`.
 
 use everspan_types::{Error, Result};
 use tracing::info;
@@ -10,7 +9,7 @@ use crate::{
     outcome::Outcome,
     replica::{
         Replica,
-        message::{Action, Driver, ReplicaBug, ReplicaContext, ShardResponse},
+        message::{Action, Driver, ReplicaContext, ShardResponse},
     },
     scans::BackgroundScan,
     shard::restore::Fill,
@@ -38,33 +37,6 @@ impl<D: Driver> Replica<D> {
         Ok(Changes { applied: self.shard.store.table.applied(), entries: entries? })
     }
 
-    /// Writes the marker of backup cut `number`, which another shard has written, unless this shard already has that
-    /// cut or a later one.
-    pub(super) fn catch_up_with_cut(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
-        if !at.driver.has(ReplicaBug::IgnoreCuts) {
-            self.cut_at(at, number);
-        }
-    }
-
-    pub(super) fn cut_at(&mut self, at: &ReplicaContext<'_, D>, number: u64) {
-        if let Some(outcome) = self.shard.messages.cut_at(number) {
-            self.submit(at, outcome);
-        }
-    }
-
-    /// Writes the marker of backup cut `number` into the log, and answers once it is committed.
-    pub(super) fn cut(&mut self, at: &ReplicaContext<'_, D>, number: u64, caller: D::Caller) {
-        let refusal = self.refusal_of_changes(at).or_else(|| {
-            let error = Error::FailedPrecondition("a backup is being restored".into());
-            self.shard.mode.is_filling().then_some(error)
-        });
-        if let Some(error) = refusal {
-            return self.act(Action::Answer(caller, Err(error)));
-        }
-        self.cut_at(at, number);
-        self.answer_after_pending(at, caller, ShardResponse::Done(()));
-    }
-
     /// Handles a step of restoring the shard from a backup, and answers once the step is committed.
     pub(super) fn fill(&mut self, at: &ReplicaContext<'_, D>, step: &Fill, caller: D::Caller) {
         let outcome = match self.refusal_of_changes(at).or_else(|| self.refusal_of_rows(at)) {
@@ -84,11 +56,7 @@ impl<D: Driver> Replica<D> {
     pub(super) fn write_rewind(&mut self, at: &ReplicaContext<'_, D>) {
         if self.is_active_leader() && !self.shard.mode.is_halted() {
             let mut outcome = Outcome::default();
-            self.shard.wait_checks.write_rewind(
-                &self.shard.store,
-                &mut self.shard.gates,
-                &mut outcome.batch,
-            );
+            self.shard.wait_checks.write_rewind(&mut self.shard.gates, &mut outcome.batch);
             if !outcome.batch.is_empty() {
                 self.submit(at, outcome);
             }

@@ -212,7 +212,7 @@ impl<D: Driver> Replica<D> {
     /// Builds the note, replicated with a task's start, that tells followers which task a poll from another node took.
     /// Without it, that would be unknown if this node, which has the task queue's broker, failed.
     pub(super) fn start_note(&self, offer: &Offer, poller: &Poller) -> Option<EntryNote> {
-        if !poller.is_remote || self.shard.store.view.protocol() < wire::START_NOTES {
+        if !poller.is_remote {
             return None;
         }
         EntryNote::new(poller.request_id.as_bytes(), &wire::to_bytes(offer))

@@ -114,19 +114,15 @@ impl<D: Driver> Replica<D> {
     /// Sends the queued outgoing messages for shard `to`, unless a delivery to it is in flight.
     pub(super) fn send_messages(&mut self, to: ShardId) {
         let Some(term) = self.term().filter(|_| !self.shard.mode.is_halted()) else { return };
-        let next = match self.outbox.next(&self.shard.store, &self.shard.messages, to) {
-            Err(error)
-                if is_lasting(&error, self.options.is_alone) && self.shard.store.checks_waits() =>
-            {
+        let next = match self.outbox.next(&self.shard.store, to) {
+            Err(error) if is_lasting(&error, self.options.is_alone) => {
                 error!(shard = %self.shard.id, %error, "cannot read the messages for other shards");
                 let salvaged = match error {
                     Error::Damaged(_) => self.shard.salvage_outbox(),
                     _ => Ok(()),
                 };
                 self.resume_scan(BackgroundScan::Waits);
-                salvaged.and_then(|()| {
-                    self.outbox.next_past_damage(&self.shard.store, &self.shard.messages, to)
-                })
+                salvaged.and_then(|()| self.outbox.next_past_damage(&self.shard.store, to))
             }
             next => next,
         };
@@ -220,8 +216,7 @@ impl<D: Driver> Replica<D> {
         if let Some(error) = self.refusal(at).or_else(|| self.throttle_delivery(at, &delivery)) {
             return self.act(Action::Answer(caller, Err(error)));
         }
-        let Delivery { from, messages, cut } = delivery;
-        self.catch_up_with_cut(at, cut);
+        let Delivery { from, messages } = delivery;
         let taken = match self.shard.store.last_taken(from) {
             Ok(taken) => taken,
             Err(error) => return self.act(Action::Answer(caller, Err(error))),
@@ -276,7 +271,7 @@ impl<D: Driver> Replica<D> {
             }
             // The sender deletes its messages once they are committed here. If it never gets the
             // receipt, it sends them again.
-            let taken = Receipt { last, cut: self.shard.messages.cut() };
+            let taken = Receipt { last, unused: 0 };
             self.answer_after_pending(at, caller, ShardResponse::Taken(taken));
         }
     }
@@ -474,9 +469,8 @@ impl<D: Driver> Replica<D> {
         if self.term() != Some(term) || self.shard.mode.is_frozen() {
             return;
         }
-        match &taken {
-            Ok(receipt) => self.catch_up_with_cut(at, receipt.cut),
-            Err(error) => self.outbox.record_failure(to, error),
+        if let Err(error) = &taken {
+            self.outbox.record_failure(to, error);
         }
         let last = taken.as_ref().ok().map(|taken| taken.last);
         match self.outbox.end_delivery(&self.shard.store, to, last) {

@@ -6,7 +6,7 @@
 //! really waits.
 
 use everspan_execution::soft_task;
-use everspan_types::{Error, Offer, TaskRef, plain_queue, wire};
+use everspan_types::{Error, Offer, TaskRef, plain_queue};
 
 use crate::{
     call::CallId,
@@ -21,7 +21,7 @@ use crate::{
 impl<D: Driver> Replica<D> {
     /// Removes and returns an outcome's task offers that may go to their brokers before the outcome is committed.
     pub(super) fn take_early_offers(&self, outcome: &mut Outcome) -> Vec<Offer> {
-        if outcome.batch.is_empty() || self.shard.store.view.protocol() < wire::EARLY_OFFERS {
+        if outcome.batch.is_empty() {
             return Vec::new();
         }
         let is_early = |offer: &Offer| match offer.task {

@@ -31,8 +31,7 @@ pub(crate) struct Hold {
 
 impl<D: Driver> Replica<D> {
     pub(super) fn hold(&mut self, at: &ReplicaContext<'_, D>, step: HoldStep, caller: D::Caller) {
-        let held =
-            HeldAt { index: self.shard.store.table.applied(), cut: self.shard.messages.cut() };
+        let held = HeldAt { index: self.shard.store.table.applied(), unused: 0 };
         if let HoldStep::End { token, .. } = step {
             self.end_hold(at, token);
         }
@@ -56,13 +55,6 @@ impl<D: Driver> Replica<D> {
                 }
                 self.act(Action::Answer(caller, Ok(answer)));
             }
-            HoldStep::WriteCut { number } => {
-                let refusal = self.refusal_of_changes(at);
-                if refusal.is_none() {
-                    self.cut_at(at, number);
-                }
-                self.act(Action::Answer(caller, refusal.map_or(Ok(answer), Err)));
-            }
             HoldStep::End { index, .. }
                 if index != held.index && !at.driver.has(ReplicaBug::TrustBrokenHolds) =>
             {
@@ -70,12 +62,9 @@ impl<D: Driver> Replica<D> {
                     Error::unavailable("its commit pause ended before all shards were paused");
                 self.act(Action::Answer(caller, Err(error)));
             }
-            HoldStep::End { is_written: false, .. }
-                if at.driver.has(ReplicaBug::ReleaseWithoutLease) =>
-            {
+            HoldStep::End { .. } if at.driver.has(ReplicaBug::ReleaseWithoutLease) => {
                 self.act(Action::Answer(caller, Ok(answer)));
             }
-            HoldStep::End { is_written: true, .. } => self.answer_after_pending(at, caller, answer),
             HoldStep::End { .. } => self.answer_leading(at, PendingRead { caller, answer }),
         }
     }

@@ -60,14 +60,14 @@ pub enum HoldStep {
     /// Defer commits until `End`, for `max` at most. If the shard is already paused for another restore point, that
     /// pause continues.
     Begin { token: Uuid, max: Duration },
-    /// Propose the marker of backup cut `number`. Only release 0.4.0 sends this, for a full backup.
-    WriteCut { number: u64 },
+    /// No node sends this any more.
+    Retired(everspan_types::wire::Retired),
     /// Resume commits. Succeeds only if the shard is still at `index` and its leader is confirmed.
     End {
         token: Uuid,
         index: u64,
-        /// True if the answer must wait until the marker of the backup cut is committed.
-        is_written: bool,
+        /// Always false. It keeps the encoding between nodes.
+        unused: bool,
     },
 }
 
@@ -76,8 +76,8 @@ pub enum HoldStep {
 pub struct HeldAt {
     /// Index of the last log entry that the shard has applied.
     pub index: u64,
-    /// Number of the last marker of a backup cut that the shard wrote, including one that is only proposed.
-    pub cut: u64,
+    /// Always 0. It keeps the encoding between nodes.
+    pub unused: u64,
 }
 
 /// The checksum of a range of rows.

@@ -8,7 +8,6 @@ use everspan_execution::{RunBlockers, StuckReason};
 use everspan_types::{
     Error, NamespaceId, Result, ShardId,
     panics::{ContainedPanic, PanicScope, contain},
-    wire::SUPERVISED_RUNS,
 };
 use tracing::error;
 
@@ -209,10 +208,6 @@ impl<D: Driver> Replica<D> {
             if of.is_some_and(|of| of != namespace) {
                 continue;
             }
-            if self.shard.store.view.protocol() < SUPERVISED_RUNS {
-                facts.cut.insert(namespace);
-                continue;
-            }
             let StuckReason { part, name, detail, since, .. } = reason;
             facts.report.failing.push(FailingRuns {
                 namespace,
@@ -229,9 +224,7 @@ impl<D: Driver> Replica<D> {
     /// What blocks one run, including its panics and lost tasks.
     pub(super) fn all_blockers(&self, call: &BlockersCall) -> Result<Option<RunBlockers>> {
         let mut found = self.shard.store.blockers(call)?;
-        if let Some(run) = &mut found
-            && self.shard.store.view.protocol() >= SUPERVISED_RUNS
-        {
+        if let Some(run) = &mut found {
             keep_known_reasons(&mut run.failing, self.shard.store.view.protocol());
             for mut reasons in [self.panicked.reasons(), self.shard.unconfirmed.stuck_runs()] {
                 run.failing.extend(reasons.remove(&run.run_id).map(|(_, reason)| reason));

@@ -1,4 +1,4 @@
-//! The keys of the rows that track the archiving of a shard's runs. Since protocol 13.
+//! The keys of the rows that track the archiving of a shard's runs.
 
 use everspan_types::{NamespaceId, RunId, Time, slot};
 use uuid::Uuid;

@@ -16,7 +16,7 @@ const VERSION: u8 = 2;
 pub(crate) struct Bookmark {
     /// The client's position in the run's history or changes, encoded as a token of version 1.
     pub(crate) position: Bytes,
-    /// The run's state when the token was issued. None in tokens from before [`everspan_types::wire::BOOKMARKS`], and
+    /// The run's state when the token was issued. None in tokens from before release 0.4.0, and
     /// for the pages of a workflow task.
     pub(crate) seen: Option<SeenRun>,
 }

@@ -10,9 +10,9 @@
 //! | 4 | gate, permit | the waiter's [`QueuePosition`] |
 //! | 5 | gate, priority, fairness key | [`KeyTurns`], while the key has waiters |
 //! | 6 | gate, permit | the sum of the released parts of a holder's permit |
-//! | 7 | gate, and see [`super::permit_index`] | cohorts and loans, since protocol 14 |
-//! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`], since protocol 14 |
-//! | 9 | gate, 0, permit | the time at which a holder reserved a start, since protocol 15 like the next two |
+//! | 7 | gate, and see [`super::permit_index`] | cohorts and loans |
+//! | 8 | slot of the run, run, scheduled event | [`everspan_execution::OrphanedAttempt`] |
+//! | 9 | gate, 0, permit | the time at which a holder reserved a start |
 //! | 9 | gate, 1, sequence | the time of a recent start |
 //! | 10 | namespace, limit, time, the gate's key | a timer: the gate's key. It does not move with its slot. |
 //!

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use self::chained::{ChainedRow, RowReader};
 pub(crate) use self::{
-    chained::{CHAINED_BYTES_MIN, chained_protocol, is_chained},
-    compression::{compress, is_compressed, is_worth_compressing},
+    chained::{CHAINED_BYTES_MIN, is_chained},
+    compression::{compress, is_worth_compressing},
     sealed::{plain, unseal},
 };
 use crate::rows::{bookmark::Bookmark, keys, unreadable};

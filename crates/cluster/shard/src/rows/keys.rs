@@ -4,42 +4,42 @@
 //! |---|---|---|
 //! | `c` | namespace, workflow ID | [`Current`]: the latest run of the ID |
 //! | `r` | run, row within the run | `everspan_execution::State` rows |
-//! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed, since protocol 12; several sealed into one, since 14; chained, since 16 |
-//! | `k` | see [`super::request`] | nothing: an earlier run took the request; since protocol 14 |
+//! | `h` | run, first event ID | a batch of events as an encoded `History`; large ones compressed; several sealed into one; chained |
+//! | `k` | see [`super::request`] | nothing: an earlier run took the request |
 //! | `T`, `t` | see [`super::wake`] | nothing: a wake-up of the run, or its deletion once closed |
 //! | `q` | queue, priority, lane, sequence, run, task | [`Backlog`]: a waiting task |
 //! | `v` | see `everspan_visibility` | list index |
-//! | `l` | see `everspan_visibility::RecordTotals` | numbers of listed runs; since protocol 8 |
+//! | `l` | see `everspan_visibility::RecordTotals` | numbers of listed runs |
 //! | `L` | | which records these totals include |
-//! | `x` | see `everspan_visibility` | list index of parents, roots and start times; since protocol 9 |
+//! | `x` | see `everspan_visibility` | list index of parents, roots and start times |
 //! | `X` | | which records this index includes |
-//! | `y` | see `everspan_visibility` | list index of task queues, numbers and times; since protocol 14 |
+//! | `y` | see `everspan_visibility` | list index of task queues, numbers and times |
 //! | `Y` | | which records this index includes |
 //! | `o` | receiving shard, sequence | an undelivered message: `execution::message` |
 //! | `O` | | sequence of the last message sent |
 //! | `i` | sending shard | sequence of the last message taken from it |
-//! | `I` | sending shard, sequence | nothing: a later message that was taken early; since protocol 14 |
+//! | `I` | sending shard, sequence | nothing: a later message that was taken early |
 //! | `M` | | the slot map by which messages are posted, unless it is the initial one |
 //! | `m` | | the last mark at which replicas compared their rows |
-//! | `g` | see [`super::gate`] | the gates of concurrency limits; like the next, since protocol 13 |
+//! | `g` | see [`super::gate`] | the gates of concurrency limits |
 //! | `G` | namespace | which of its concurrency limits the shard has seen, and has counted its runs for |
 //! | `n` | nothing | number of open runs, 64 bits |
-//! | `u` | namespace | its open executions and bytes of history; since protocol 7 |
+//! | `u` | namespace | its open executions and bytes of history |
 //! | `U` | | which runs these totals include |
 //! | `s` | | the shard's slots, unless they are the initial ones |
 //! | `d` | slot | when a run of the slot was last deleted before its retention ended, in nanoseconds |
-//! | `D` | slot | the requests that created its recently deleted schedules; since protocol 14 |
-//! | `a` | namespace, close time, run | since when the run waits for the archive; like the next two, since protocol 13 |
+//! | `D` | slot | the requests that created its recently deleted schedules |
+//! | `a` | namespace, close time, run | since when the run waits for the archive |
 //! | `A` | run | nothing: the archive has the run |
 //! | `e` | namespace, slot, run, workflow ID | since when the archive must lose the deleted run |
-//! | `N` | see [`super::notification`] | events for subscriptions; since protocol 14 |
-//! | `S` | see [`super::statistics`] | totals of workflow and activity types; since protocol 17 |
-//! | `j` | see [`super::sent_task`] | a started task whose sending is not confirmed yet; since protocol 18 |
+//! | `N` | see [`super::notification`] | events for subscriptions |
+//! | `S` | see [`super::statistics`] | totals of workflow and activity types |
+//! | `j` | see [`super::sent_task`] | a started task whose sending is not confirmed yet |
 //! | `b` | | number of the last cut for a backup, 64 bits |
 //! | `f` | | progress of filling the shard with a backup |
-//! | `F` | | whether the shard is frozen, and how far it has followed; since protocol 12 |
-//! | `w` | | when the shard last went back in time: [`super::rewind`]; since protocol 14 |
-//! | `W` | | why its runs must check their waits; like the next, since protocol 14 |
+//! | `F` | | whether the shard is frozen, and how far it has followed |
+//! | `w` | | when the shard last went back in time: [`super::rewind`] |
+//! | `W` | | why its runs must check their waits |
 //! | `p` | sequence | a message that is set aside, because its receiver is unreadable |
 //!
 //! Numbers are big-endian, so that rows are sorted in the order in which they are read.

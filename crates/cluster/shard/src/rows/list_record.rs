@@ -34,7 +34,6 @@ pub(crate) fn is_outdated(record: &Record, state: &State) -> bool {
         || (state.is_standalone() && is_other_activity(record, &state.info))
         || [failing::ATTRIBUTE, pause::ATTRIBUTE, problems::ATTRIBUTE].into_iter().any(differs)
         || versioning::ATTRIBUTES.into_iter().any(differs)
-        // Beside older nodes the attributes do not follow the priority.
         || (has_other_priority(record, state) && priority::ATTRIBUTES.into_iter().any(differs))
 }
 

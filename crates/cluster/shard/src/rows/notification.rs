@@ -1,4 +1,4 @@
-//! The rows of subscriptions, since protocol 14:
+//! The rows of subscriptions:
 //!
 //! | key | value |
 //! |---|---|

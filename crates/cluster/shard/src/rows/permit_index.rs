@@ -44,7 +44,7 @@ pub(crate) enum PermitIndexRow {
     /// The work that has borrowed its permit and has several ancestor workflows, listed under each ancestor.
     Debtor = 13,
     /// The list of [`everspan_execution::gate::DebounceCandidate`]: runs that debounce may replace. Its key has no
-    /// group number. Since protocol 15.
+    /// group number.
     Candidates = 20,
 }
 

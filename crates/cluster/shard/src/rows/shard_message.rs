@@ -24,18 +24,17 @@ pub enum ShardMessage {
     /// The receiving shard now owns these hash slots, since it has all their rows.
     Slots(Slots),
     /// Runs or messages were lost, so the receiving shard's runs must check that what they wait for is still pending.
-    /// Since protocol 14, like the next variant.
     CheckWaits,
     /// Replaces a message whose row is unreadable. It is never stored.
     Unreadable,
-    /// A copy of a message that overtakes those of other namespaces. It is never stored. Since protocol 14.
+    /// A copy of a message that overtakes those of other namespaces. It is never stored.
     Early {
         /// The sequence number of a message that the receiver must have applied before this one.
         after: u64,
         message: Message,
     },
     /// Answers [`ShardMessage::CheckWaits`]. Applying it moves the receiver's last sequence past the lost messages,
-    /// which the audit of a backup would otherwise report. Since protocol 14.
+    /// which the audit of a backup would otherwise report.
     LossNoted,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! | kind | key | written |
 //! |---|---|---|
-//! | `T` | namespace, time, run | since protocol 14 |
+//! | `T` | namespace, time, run | since release 0.5.0 |
 //! | `t` | time, run | before; such a row stays until it fires or moves |
 
 use everspan_storage::Table;
@@ -21,7 +21,7 @@ pub(crate) type Wake = (Time, RunId);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WakeRange {
     Of(NamespaceId),
-    /// The rows from before protocol 14, whose keys have no namespace.
+    /// The rows from before release 0.5.0, whose keys have no namespace.
     Mixed,
 }
 

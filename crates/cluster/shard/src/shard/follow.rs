@@ -47,7 +47,7 @@ pub enum FollowStep {
     /// Records that the shard has all rows of this backup manifest.
     Mark { manifest: u64 },
     /// The standby is about to be promoted, and may lack the primary's last changes. Unlike other steps, any node may
-    /// send this one. Since protocol 14.
+    /// send this one.
     Rewind,
 }
 
@@ -103,7 +103,7 @@ impl Shard {
             FollowStep::Position => {}
             FollowStep::Rewind => {
                 self.wait_checks.rewind(&self.store, now)?;
-                self.wait_checks.write_rewind(&self.store, &mut self.gates, &mut batch);
+                self.wait_checks.write_rewind(&mut self.gates, &mut batch);
             }
             FollowStep::BeginWipe => {
                 // Keys that begin with 0 belong to the table itself.
@@ -167,7 +167,7 @@ impl Shard {
             next = Some(Bytes::from_static(END));
         }
         if next.is_none() {
-            batch.merge(self.restored_rows(first_rows)?);
+            batch.merge(super::restore::rows_of(first_rows)?);
         }
         Ok((batch, next))
     }
@@ -194,7 +194,7 @@ impl Shard {
 
     /// Decodes a batch of the primary's rows, and updates the visibility counts, indexes and namespace usage for it.
     fn followed_rows(&mut self, raw: &Bytes) -> Result<Batch> {
-        let ops = self.restored_rows(raw)?.ops.into_iter();
+        let ops = super::restore::rows_of(raw)?.ops.into_iter();
         // The other cluster's totals are of another epoch.
         let rows: BTreeMap<Bytes, Option<Bytes>> =
             ops.filter(|(key, _)| !keys::is_usage(key)).collect();

@@ -37,7 +37,6 @@ impl Shard {
         self.wait_checks.load_sweep(&self.store)?;
         self.messages.has_gap = false;
         if self.is_alone
-            && self.store.checks_waits()
             && !self.store.is_refillable()
             && self.store.has_damaged_outbox()
             && let Err(error) = self.salvage_outbox()

@@ -121,11 +121,7 @@ impl Shard {
                         filling.count
                     )));
                 }
-                out.batch = self.restored_rows(rows)?;
-                if !self.summaries.usage.admission().is_on() {
-                    // Older nodes would not update these rows.
-                    out.batch.ops.retain(|(key, _)| !keys::is_usage(key));
-                }
+                out.batch = rows_of(rows)?;
                 filling.count = number + 1;
                 Some(filling)
             }
@@ -146,22 +142,16 @@ impl Shard {
             self.mode.filling = filling;
         } else {
             self.wait_checks.rewind(&self.store, now)?;
-            self.wait_checks.write_rewind(&self.store, &mut self.gates, &mut out.batch);
+            self.wait_checks.write_rewind(&mut self.gates, &mut out.batch);
             out.effects.push(Effect::Filled);
         }
         Ok(out)
     }
-
-    /// Decodes a batch of another cluster, and returns the rows that this shard should store.
-    pub(super) fn restored_rows(&self, raw: &Bytes) -> Result<Batch> {
-        let batch = rows_of(raw)?;
-        self.store.check_compressed(&batch)?;
-        Ok(batch)
-    }
 }
 
 /// Decodes rows of a backup and drops those that belong to the old cluster only.
-fn rows_of(raw: &Bytes) -> Result<Batch> {
+
+pub(super) fn rows_of(raw: &Bytes) -> Result<Batch> {
     let bad = |what: String| Error::invalid(format!("records of a backup: {what}"));
     let mut batch = Batch::decode(raw).map_err(|e| bad(e.to_string()))?;
     // Keys that begin with 0 belong to the table itself.

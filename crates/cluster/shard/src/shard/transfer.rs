@@ -130,7 +130,7 @@ impl Shard {
         records.iter().for_each(|record| self.store.lists.record_change(Some(record), None));
         self.gates.record_given(&gates, &mut rows, &mut out.batch);
         if !rows.is_empty() {
-            self.wait_checks.attach_rewind(&self.store, &mut rows);
+            self.wait_checks.attach_rewind(&mut rows);
             let shard_message = ShardMessage::Rows { rows: rows.encode(), open_runs };
             let sequence = self.messages.send_shard_message(to, &shard_message, &mut out);
             self.store.slots.row_messages.push_back(sequence);

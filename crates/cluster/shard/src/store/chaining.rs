@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{RunId, panics::FatalSection, wire::CHAINED_HISTORIES};
+use everspan_types::{RunId, panics::FatalSection};
 
 use crate::{
     rows::{history, keys},
@@ -22,10 +22,7 @@ impl ShardStore {
     /// Records that the current decision adds `bytes` to a run's history, so that its large rows are later compressed
     /// against earlier ones. A restore does not call this, so its rows stay those of the backup.
     pub fn chain_later(&mut self, run: RunId, bytes: usize) {
-        if bytes >= history::CHAINED_BYTES_MIN
-            && !self.runs_to_chain.contains(&run)
-            && self.view.protocol() >= CHAINED_HISTORIES
-        {
+        if bytes >= history::CHAINED_BYTES_MIN && !self.runs_to_chain.contains(&run) {
             let _fatal = FatalSection::enter_for_change();
             self.runs_to_chain.push(run);
         }
@@ -48,7 +45,7 @@ impl ShardStore {
         let ((key, row), pending) = rows.split_last()?;
         let row = row.as_ref().filter(|row| row.len() >= history::CHAINED_BYTES_MIN)?;
         let start = keys::histories(run);
-        if !key.starts_with(&start) || !self.view.may_compress() {
+        if !key.starts_with(&start) {
             return None;
         }
         let added =
@@ -60,7 +57,7 @@ impl ShardStore {
             unread = unread.checked_sub(row.len())?;
             Some((keys::first_event(&key)?, row))
         });
-        history::reader(&self.table, pending, run).chain(row, earlier, self.view.protocol())
+        history::reader(&self.table, pending, run).chain(row, earlier)
     }
 
     /// The rows from `start` up to `end`, in descending order. Stops at the first read error.

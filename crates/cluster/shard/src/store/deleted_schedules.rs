@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use everspan_execution::state::Info;
 use everspan_storage::Batch;
-use everspan_types::{Error, Result, Slots, Time, decode, encode, slot, wire::REQUEST_INDEX};
+use everspan_types::{Error, Result, Slots, Time, decode, encode, slot};
 use uuid::Uuid;
 
 use crate::{rows::keys, store::ShardStore};
@@ -40,10 +40,7 @@ impl ShardStore {
     /// The batch that remembers the creation request of a schedule that is being deleted. Empty if that is not needed.
     pub(crate) fn deleted_schedule_rows(&self, now: Time, schedule: &Info) -> Result<Batch> {
         let (until, mut batch) = (schedule.start_time + REQUEST_RETENTION, Batch::default());
-        if now < until
-            && !schedule.start_request_id.is_empty()
-            && self.view.protocol() >= REQUEST_INDEX
-        {
+        if now < until && !schedule.start_request_id.is_empty() {
             let mut requests = self.creation_requests(now, schedule)?;
             requests.insert(0, (hash(schedule), until));
             requests.truncate(REQUESTS_MAX);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use everspan_storage::Batch;
-use everspan_types::{Error, NamespaceId, Result, panics::FatalSection, wire};
+use everspan_types::{Error, NamespaceId, Result, panics::FatalSection};
 use everspan_visibility::{self as visibility, Record, RecordTotals};
 use foldhash::HashMap;
 use tracing::{error, info};
@@ -63,15 +63,6 @@ impl DerivedKind {
             Self::Totals => keys::TOTALS_EXTENT,
             Self::ExtraIndex => keys::INDEXED,
             Self::ValueIndex => keys::VALUES_INDEXED,
-        }
-    }
-
-    /// The first protocol version in which all nodes maintain this kind of derived counts or index.
-    fn protocol(self) -> u8 {
-        match self {
-            Self::Totals => wire::LIST_TOTALS,
-            Self::ExtraIndex => wire::EXTRA_INDEX,
-            Self::ValueIndex => wire::VALUE_INDEX,
         }
     }
 
@@ -159,16 +150,6 @@ impl DerivedRows {
         }
     }
 
-    /// Defers checking what runs wait for to the scan that builds the visibility index of task queues, numbers and
-    /// times: see [`crate::wait_checks::unchecked_runs`]. That scan starts again if an earlier leader, whose node
-    /// already knew of the upgrade, has begun it.
-    pub(crate) fn defer_wait_check(&mut self) {
-        let _fatal = FatalSection::enter_for_change();
-        if self.values_indexed.is_valid() {
-            self.values_indexed = Extent { records: None, is_due: true };
-        }
-    }
-
     /// True if the derived counts and both derived indexes include all visibility records.
     pub(crate) fn are_complete(&self) -> bool {
         self.totals_extent.is_complete()
@@ -208,9 +189,7 @@ impl ShardStore {
         let is_empty =
             |prefix: &[u8]| self.scan(prefix, &keys::past(prefix), 1).map(|rows| rows.is_empty());
         // A backup is restored only into a shard without rows. So the first record writes the extent.
-        let is_new = self.view.protocol() >= kind.protocol()
-            && is_empty(keys::VISIBILITY)?
-            && is_empty(kind.prefix())?;
+        let is_new = is_empty(keys::VISIBILITY)? && is_empty(kind.prefix())?;
         Ok(Extent { records: is_new.then_some(IncludedRecords::All), is_due: is_new })
     }
 
@@ -277,16 +256,12 @@ impl ShardStore {
         mut check: impl FnMut(&mut Self, &[Record], &mut Outcome) -> Result<bool>,
     ) -> Result<Option<ScanStep>> {
         if matches!(self.lists.extent(kind), Extent { records: None, is_due: false }) {
-            // Other nodes may have been upgraded since the shard began to lead.
+            // The shard may have become empty since it began to lead.
             self.load_extent(kind);
         }
         let mut out = Outcome::default();
         let reached = match self.lists.extent(kind).records.clone() {
             Some(IncludedRecords::All) => return Ok(None),
-            // This leader's node has not learned of the upgrade yet, so it could not send the scan's messages.
-            Some(_) if kind == DerivedKind::ValueIndex && !self.checks_waits() => {
-                return Ok(Some(ScanStep::WAIT));
-            }
             Some(IncludedRecords::UpTo(last)) => {
                 let records =
                     visibility::records_after(&Rows(self), keys::VISIBILITY, &last, STEP)?;
@@ -297,9 +272,6 @@ impl ShardStore {
                 let last = records.last().filter(|_| records.len() == STEP);
                 let last = last.map(|record| visibility::record_key(keys::VISIBILITY, record));
                 Some(last.map_or(IncludedRecords::All, IncludedRecords::UpTo))
-            }
-            None if self.view.protocol() < kind.protocol() => {
-                return Ok(Some(ScanStep::WAIT));
             }
             None => {
                 let invalid = self.scan(kind.prefix(), &keys::past(kind.prefix()), STEP)?;

@@ -13,7 +13,7 @@ use everspan_execution::{
     state::Info,
 };
 use everspan_storage::Batch;
-use everspan_types::{NamespaceId, Result, RunId, wire::REQUEST_INDEX};
+use everspan_types::{NamespaceId, Result, RunId};
 use everspan_visibility::Query;
 use serde::{Deserialize, Serialize};
 
@@ -66,17 +66,11 @@ pub(crate) fn key_of(call: &Call) -> Option<RequestKey> {
 }
 
 impl ShardStore {
-    fn indexes_requests(&self) -> bool {
-        self.view.protocol() >= REQUEST_INDEX
-    }
-
     /// Adds the request IDs that a closed run has applied to the deduplication index, once another run is the latest of
     /// its workflow ID.
     pub(crate) fn index_requests(&self, state: &State, batch: &mut Batch) {
-        if self.indexes_requests() {
-            let run = RunKey::of(&state.info);
-            RequestKey::all(state).for_each(|key| batch.put(key.row(run), Vec::<u8>::new()));
-        }
+        let run = RunKey::of(&state.info);
+        RequestKey::all(state).for_each(|key| batch.put(key.row(run), Vec::<u8>::new()));
     }
 
     /// Adds the request IDs of the closed run that precedes run `new` to the deduplication index. If the previous run
@@ -156,7 +150,7 @@ impl ShardStore {
         key: &RequestKey,
     ) -> Result<Vec<RunId>> {
         let mut runs = vec![first];
-        if !self.indexes_requests() || matches!(key, RequestKey::Start(_) | RequestKey::Reset(_)) {
+        if matches!(key, RequestKey::Start(_) | RequestKey::Reset(_)) {
             runs.extend(self.newest_runs(latest)?);
         } else if first != latest.run_id {
             let before = self.head(latest)?.and_then(|head| head.continued_run_id.parse().ok());

@@ -8,7 +8,6 @@ use everspan_storage::Batch;
 use everspan_types::{
     Error, Result, RunId, Time,
     run_report::{ActivityErrors, PendingTimer, RunReport, RunSize},
-    wire::ATTEMPT_ERRORS,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,9 +59,6 @@ impl ShardStore {
         attempt: &RetriedAttempt,
         batch: &mut Batch,
     ) {
-        if self.view.protocol() < ATTEMPT_ERRORS {
-            return;
-        }
         let id = attempt.scheduled_event_id;
         let mut errors =
             self.activity_errors(run, id).ok().flatten().unwrap_or_else(|| ActivityErrors {

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use everspan_execution::state::Info;
 use everspan_storage::Batch;
-use everspan_types::{RunId, panics::FatalSection, wire::SEALED_HISTORIES};
+use everspan_types::{RunId, panics::FatalSection};
 
 use crate::{
     rows::{history, keys},
@@ -28,7 +28,6 @@ impl ShardStore {
         let _fatal = FatalSection::enter_for_change();
         if HISTORY_BYTES.contains(&info.history_bytes)
             && info.history_bytes <= info.next_event_id * EVENT_BYTES_MAX
-            && self.view.protocol() >= SEALED_HISTORIES
         {
             self.runs_to_seal.push(info.run_id);
         }
@@ -50,7 +49,7 @@ impl ShardStore {
         let new = batch.ops.iter().filter(|(key, _)| is_included(key));
         let new: Vec<_> =
             new.map(|(key, row)| Some((key.clone(), row.clone()?))).collect::<Option<_>>()?;
-        if new.is_empty() || !self.view.may_compress() {
+        if new.is_empty() {
             return None;
         }
         let mut stored = self.scan(&start, &end, usize::MAX).ok()?;

@@ -30,8 +30,7 @@ pub struct RunOverlap {
     pub runs: u64,
 }
 
-/// The sets of entries in a shard's [`crate::StuckFacts`] that count the same runs. Since
-/// [`everspan_types::wire::STUCK_OVERLAPS`].
+/// The sets of entries in a shard's [`crate::StuckFacts`] that count the same runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RunOverlaps {
     pub known: Vec<RunOverlap>,

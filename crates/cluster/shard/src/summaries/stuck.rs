@@ -103,7 +103,7 @@ pub struct FailingRuns {
     pub since: Time,
 }
 
-/// The runs of a [`FailingRuns`] entry that fail with the same error. Since [`everspan_types::wire::FAILURE_RECORDS`].
+/// The runs of a [`FailingRuns`] entry that fail with the same error.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ErrorRuns {
     pub runs: FailingRuns,
@@ -129,18 +129,18 @@ pub struct WorkerRuns {
     pub attempt: LongAttempt,
 }
 
-/// Everything that a shard knows about what blocks its runs. Since [`everspan_types::wire::VERDICTS`].
+/// Everything that a shard knows about what blocks its runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct StuckFacts {
     pub report: StuckReport,
     /// The namespaces whose numbers are incomplete, because the report reached a size limit.
     pub cut: BTreeSet<NamespaceId>,
-    /// The number of tasks for each entry of `report.waiting`. Empty from nodes of earlier releases.
+    /// The number of tasks for each entry of `report.waiting`.
     pub tasks: Vec<u64>,
     pub workers: Vec<WorkerRuns>,
     /// The schedules that skip starts, most skips first. Only set if a single namespace was requested.
     pub schedules: Vec<SkippingSchedule>,
-    /// The runs that several entries of this report count. None from nodes of earlier releases.
+    /// The runs that several entries of this report count.
     pub overlaps: Option<RunOverlaps>,
     /// The failing runs grouped by error. Only set if a single namespace was requested.
     pub errors: Vec<ErrorRuns>,

@@ -129,7 +129,7 @@ impl Ledger {
         }
         let is_empty = |prefix: &[u8]| table.rows_under(prefix, 1).map(|rows| rows.is_empty());
         // A shard without runs has nothing to count. Its first run writes the row.
-        let is_new = self.admission.is_on() && is_empty(b"r")? && is_empty(keys::USAGE)?;
+        let is_new = is_empty(b"r")? && is_empty(keys::USAGE)?;
         Ok(if is_new { (Some(CountedRuns::All), false) } else { (None, true) })
     }
 
@@ -236,8 +236,7 @@ impl Ledger {
             _ if self.unread.is_some() => self.read_totals(table)?,
             Some(CountedRuns::All) => return Ok(None),
             Some(CountedRuns::UpTo(last)) => self.count_runs(table, last)?,
-            None if self.admission.is_on() => self.begin_counting(table)?,
-            None => ScanStep::WAIT,
+            None => self.begin_counting(table)?,
         }))
     }
 

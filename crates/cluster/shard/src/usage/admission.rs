@@ -5,7 +5,6 @@ use std::{fmt, sync::Arc};
 use everspan_types::{NamespaceId, Result, Time};
 use uuid::Uuid;
 
-type IsOn = dyn Fn() -> bool + Send + Sync;
 type Check = dyn Fn(Time, NamespaceId, StartEffect) -> Result<()> + Send + Sync;
 
 /// The effect of a start on the number of open executions.
@@ -21,20 +20,17 @@ pub enum StartEffect {
 /// clients; work of existing executions is never refused.
 #[derive(Clone)]
 pub struct Admission {
-    is_on: Arc<IsOn>,
     check: Arc<Check>,
     epoch: Uuid,
 }
 
 impl Admission {
-    /// Calls `check` at each start. Shards store no usage totals until `is_on` returns true, since other nodes could
-    /// not read them.
+    /// Calls `check` at each start.
     #[must_use]
     pub fn new(
-        is_on: impl Fn() -> bool + Send + Sync + 'static,
         check: impl Fn(Time, NamespaceId, StartEffect) -> Result<()> + Send + Sync + 'static,
     ) -> Self {
-        Self { is_on: Arc::new(is_on), check: Arc::new(check), epoch: Uuid::nil() }
+        Self { check: Arc::new(check), epoch: Uuid::nil() }
     }
 
     /// Sets the epoch that identifies valid usage totals. A shard whose totals were stored with another epoch counts
@@ -47,10 +43,6 @@ impl Admission {
 
     pub(crate) fn epoch(&self) -> Uuid {
         self.epoch
-    }
-
-    pub(crate) fn is_on(&self) -> bool {
-        (self.is_on)()
     }
 
     /// Charges a start to a namespace.
@@ -70,7 +62,7 @@ impl Admission {
 impl Default for Admission {
     /// Allows every start.
     fn default() -> Self {
-        Self::new(|| true, |_, _, _| Ok(()))
+        Self::new(|_, _, _| Ok(()))
     }
 }
 

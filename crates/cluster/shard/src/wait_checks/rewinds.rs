@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Rewinds {
     pub(crate) last: Option<Rewind>,
-    /// True while the last rollback is recorded only in memory, such as until all nodes support storing it.
+    /// True while the last rollback is recorded only in memory.
     is_unwritten: bool,
     /// Why open runs must check what they wait for once the record of the rollback is stored.
     cause: SweepCause,
@@ -80,17 +80,12 @@ impl WaitChecks {
         Ok(())
     }
 
-    /// Adds the record of a rollback that is only in memory to `batch`, if all nodes support it, and makes open runs
+    /// Adds the record of a rollback that is only in memory to `batch`, and makes open runs
     /// check what they wait for.
-    pub(crate) fn write_rewind(
-        &mut self,
-        store: &ShardStore,
-        gates: &mut Gates,
-        batch: &mut Batch,
-    ) {
-        if self.rewinds.is_unwritten && store.stores_rewinds() {
+    pub(crate) fn write_rewind(&mut self, gates: &mut Gates, batch: &mut Batch) {
+        if self.rewinds.is_unwritten {
             self.rewinds.is_unwritten = false;
-            self.attach_rewind(store, batch);
+            self.attach_rewind(batch);
             let cause = std::mem::take(&mut self.rewinds.cause);
             self.begin(gates, cause, batch);
         }
@@ -98,8 +93,8 @@ impl WaitChecks {
 
     /// Adds the record of the shard's last rollback to `rows`, so that it goes along with runs that move to another
     /// shard.
-    pub(crate) fn attach_rewind(&self, store: &ShardStore, rows: &mut Batch) {
-        if let Some(last) = self.rewinds.last.filter(|_| store.stores_rewinds()) {
+    pub(crate) fn attach_rewind(&self, rows: &mut Batch) {
+        if let Some(last) = self.rewinds.last {
             rows.put(keys::REWIND, last.to_bytes());
         }
     }

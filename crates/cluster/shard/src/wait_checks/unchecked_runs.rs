@@ -1,7 +1,6 @@
-//! Has the runs that were reset before [`everspan_types::wire::WAIT_CHECKS`] check their waits, and descendants
-//! from before [`everspan_types::wire::ANCESTRIES`] find their ancestors.
+//! Has the runs that release 0.4.0 or earlier has reset check their waits, and its descendants find their ancestors.
 //!
-//! The value index came with the same protocol. So the scan that builds it finds these runs, once after the upgrade.
+//! The value index came with the next release. So the scan that builds it finds these runs, once after the upgrade.
 
 use everspan_execution::{
     State,
@@ -77,11 +76,7 @@ pub(crate) fn request_check(
     of: Parent,
     out: &mut Outcome,
 ) {
-    if store.checks_waits() {
-        messages.post(store, &check_message(of, false), out);
-    } else {
-        store.lists.defer_wait_check();
-    }
+    messages.post(store, &check_message(of, false), out);
 }
 
 /// Makes the read-only imports among these runs add their import mode to their visibility records. A frozen or

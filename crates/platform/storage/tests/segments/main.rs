@@ -33,7 +33,7 @@ fn range_from(key: &[u8]) -> Option<Range<Vec<u8>>> {
 
 fn wrap(store: Arc<dyn Store>, sizes: SegmentSizes) -> Arc<SegmentedStore> {
     let store = SegmentedStore::new(store, KEYS, sizes);
-    store.allow_when(|| true);
+    store.allow_segments();
     Arc::new(store)
 }
 

@@ -53,7 +53,6 @@ fn database_keeps_its_format_until_segments_are_allowed() {
     let dir = tempfile::tempdir().unwrap();
     let plain = open_store(&dir.path().join("store"), None, 1 << 20).unwrap();
     let store = SegmentedStore::new(plain.clone(), KEYS, SegmentSizes::TINY);
-    store.allow_when(|| false);
     store.write(&Dice(1).changes(500, 400)).unwrap();
     let rows = all_rows(&*plain);
     assert_eq!(all_rows(&store), rows);

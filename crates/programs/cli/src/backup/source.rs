@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
-use everspan_admin_api::{BackupInfo, BackupPart, GetClusterRequest};
+use everspan_admin_api::{BackupInfo, BackupPart};
 use everspan_backup::{
     BackupError, BackupReader,
     restore_points::{LastingRows, RestorePointError, RestorePointPin, ShardRows, Timeline},
@@ -18,7 +18,7 @@ use everspan_client::{
     terminal::escape,
 };
 use everspan_objects::ObjectStore;
-use everspan_types::{Time, amount::rough_size, wire};
+use everspan_types::{Time, amount::rough_size};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -247,7 +247,7 @@ impl BackupSource {
     /// The message for the user.
     pub(crate) async fn check_erasures(&self, namespace: Option<&str>) -> Result<(), String> {
         let SourceRows::RestorePoint(timeline, plan) = &self.rows else { return Ok(()) };
-        let refusal = match lasting_rows(timeline, &plan.target, wire::ERASURES).await {
+        let refusal = match lasting_rows(timeline, &plan.target).await {
             Ok(LastingRows { unreadable: Some(error), .. }) => format!(
                 "erased runs may return and repeat their work, since the newest record of erasures is unreadable: \
                  {}\nThis command has changed nothing. Repeat it if the backup storage can recover. Or stop the \
@@ -325,17 +325,11 @@ impl BackupSource {
         mut observe: impl FnMut(&BackupPart),
     ) -> Result<bool, String> {
         let (parts, sent) = mpsc::channel(PARTS_MAX);
-        let mut info = self.info().clone();
-        // Runs of a restore point before an upgrade may have been erased after it.
-        let erasures = u32::from(wire::ERASURES);
-        if info.protocol < erasures && common_protocol(&mut client).await >= Some(erasures) {
-            info.protocol = erasures;
-        }
-        let protocol = u8::try_from(info.protocol).unwrap_or(u8::MAX);
+        let info = self.info().clone();
         let sending = async move {
             let info = || BackupPart { info: Some(info.clone()), ..BackupPart::default() };
             let mut all = stream::iter([Ok(info())])
-                .chain(self.parts(protocol, is_json))
+                .chain(self.parts(is_json))
                 .chain(stream::iter([Ok(info())]));
             // After an error the last part stays away, so the node does not take the rows for complete.
             while let Some(part) = all.try_next().await? {
@@ -385,17 +379,13 @@ impl BackupSource {
         }
     }
 
-    fn parts(
-        &self,
-        protocol: u8,
-        is_json: bool,
-    ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
+    fn parts(&self, is_json: bool) -> stream::BoxStream<'static, Result<BackupPart, String>> {
         let progress = BackupProgress::new(is_json);
         match &self.rows {
             SourceRows::OneTime(reader) => file_parts(reader.clone(), progress),
             SourceRows::RestorePoint(timeline, plan) => {
-                let meta = self.checked_meta.get().filter(|_| protocol >= wire::ERASURES).cloned();
-                restore_point_parts(timeline, plan, meta, protocol, progress)
+                let meta = self.checked_meta.get().cloned();
+                restore_point_parts(timeline, plan, meta, progress)
             }
         }
     }
@@ -403,14 +393,6 @@ impl BackupSource {
 
 const UNFINISHED: &str = "The restore is unfinished. The cluster does nothing until you restore the same restore \
     point again. For another one, start it with empty data directories.";
-
-/// The protocol on which a cluster's nodes have agreed, or are about to.
-async fn common_protocol(client: &mut Client) -> Option<u32> {
-    let request = GetClusterRequest { allow_single_node: true };
-    let cluster = client.get_cluster(request).await.ok()?.into_inner();
-    let spoken = cluster.nodes.iter().map(|node| node.protocol).min().unwrap_or(0);
-    Some(cluster.protocol.max(spoken))
-}
 
 fn file_parts(
     reader: Arc<BackupReader>,
@@ -437,10 +419,9 @@ fn file_parts(
 async fn lasting_rows(
     timeline: &Timeline,
     restore_point: &Manifest,
-    protocol: u8,
 ) -> Result<LastingRows, RestorePointError> {
     let rows = timeline.meta_rows(restore_point).await?;
-    let changed = timeline.with_lasting_changes(restore_point, rows.clone(), protocol).await;
+    let changed = timeline.with_lasting_changes(restore_point, rows.clone()).await;
     Ok(changed.unwrap_or_else(|error| LastingRows {
         rows,
         incomplete: Default::default(),
@@ -452,7 +433,6 @@ fn restore_point_parts(
     timeline: &Timeline,
     plan: &Arc<RestorePlan>,
     checked_meta: Option<Bytes>,
-    protocol: u8,
     mut progress: BackupProgress,
 ) -> stream::BoxStream<'static, Result<BackupPart, String>> {
     let part = |shard, rows| BackupPart { shard, rows, ..BackupPart::default() };
@@ -471,7 +451,7 @@ fn restore_point_parts(
         if let Some(rows) = checked_meta {
             return Ok(part(0, rows));
         }
-        let lasting = lasting_rows(&reader, &plan.target, protocol).await?;
+        let lasting = lasting_rows(&reader, &plan.target).await?;
         if let Some(error) = &lasting.unreadable {
             let why = choice::failure(&reader, error);
             inform(&format!(

@@ -1,10 +1,9 @@
-//! `everspan cluster set-nodes`. It also works with nodes of earlier releases, because it runs before their upgrade.
+//! `everspan cluster set-nodes`. It also works with nodes of the previous release, because it runs before their upgrade.
 
 use std::{collections::BTreeSet, io::ErrorKind, time::Duration};
 
 use everspan_admin_api::{Cluster, DrainNodeRequest, SetNodesRequest};
 use everspan_client::connect::Client;
-use everspan_types::wire;
 use tokio::time::Instant;
 
 use super::{
@@ -119,10 +118,7 @@ async fn store(client: &mut Client, desired: &BTreeSet<u64>) -> Result<Membershi
 
 async fn try_store(client: &mut Client, desired: &BTreeSet<u64>) -> Result<MembershipPlan, String> {
     let cluster = fetch_led(client).await?;
-    let next = plan(&cluster, desired)?;
-    if cluster.protocol < u32::from(wire::INCARNATIONS) {
-        return Ok(next);
-    }
+    plan(&cluster, desired)?;
     let request = SetNodesRequest {
         wanted: desired.iter().copied().collect(),
         known: cluster.nodes.iter().map(|node| node.id).collect(),

@@ -258,15 +258,8 @@ pub(super) async fn switch_over(
 }
 
 pub(super) fn switched_over(reply: &SwitchedOver) -> String {
-    let warning = match reply.checked_rows {
-        true => "",
-        false => {
-            "warning: that is true only if the new primary's disks are healthy. Until both sites have finished \
-             their upgrade, a switch-over checks no records. Keep this cluster's data directories\n"
-        }
-    };
     format!(
-        "the primary is at {} now, and this cluster is its standby. Nothing is lost; the change took {} ms\n{warning}",
+        "the primary is at {} now, and this cluster is its standby. Nothing is lost; the change took {} ms\n",
         escape(&reply.primary_address),
         reply.took_ms
     )

@@ -149,7 +149,7 @@ fn protocol(cluster: &Cluster) -> String {
     }
 }
 
-/// Formats a figure that nodes of earlier releases do not tell.
+/// Formats a figure that may be unknown.
 fn or_dash<T>(figure: Option<T>, shown: impl FnOnce(T) -> String) -> String {
     figure.map_or_else(|| "-".to_owned(), shown)
 }

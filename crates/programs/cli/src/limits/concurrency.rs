@@ -14,9 +14,7 @@ use everspan_client::{
     connect::{Client, NodeArgs, connection_failure, user_message},
     terminal::escape,
 };
-use everspan_types::concurrency::{
-    PermitCount, RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED, StartRates,
-};
+use everspan_types::concurrency::{PermitCount, StartRates};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -93,22 +91,6 @@ enum ConcurrencyCommand {
         #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
         rows: u32,
     },
-}
-
-impl ConcurrencyCommand {
-    /// True if the request has fields that a node before release 0.6.0 would ignore.
-    fn needs_rates(&self) -> bool {
-        match self {
-            Self::List => false,
-            Self::Set { settings, .. } if !settings.rate.is_empty() || settings.keep.is_some() => {
-                true
-            }
-            Self::Set { limit, .. }
-            | Self::Override { limit, .. }
-            | Self::Remove { limit }
-            | Self::Show { limit, .. } => limit.activity_type.is_some(),
-        }
-    }
 }
 
 /// What `set` changes.
@@ -267,9 +249,6 @@ async fn current_limit(
     let found =
         call_with_retries(async || client.list_concurrency_limits(request.clone()).await).await;
     let found = found.map_err(user_message)?;
-    if change.needs_several_rates() && !found.supports_several_rates {
-        return Err(SEVERAL_RATES_UNSUPPORTED.into());
-    }
     let is_meant =
         |limit: &ConcurrencyLimit| limit.number == change.number || limit.scope == change.scope;
     Ok(found.limits.into_iter().find(is_meant))
@@ -305,14 +284,6 @@ pub(super) async fn run(
     output: OutputFlags,
 ) -> Result<(), String> {
     let namespace = args.namespace.name();
-    if args.command.needs_rates() {
-        let request = list_request(&namespace);
-        let found =
-            call_with_retries(async || client.list_concurrency_limits(request.clone()).await).await;
-        if !found.map_err(user_message)?.supports_rates {
-            return Err(RATES_UNSUPPORTED.into());
-        }
-    }
     let change = |limit: &LimitName, reason: &Option<String>| {
         let (scope, number) = limit.fields()?;
         let (namespace, reason) = (namespace.clone(), reason.clone().unwrap_or_default());

@@ -21,11 +21,11 @@ fn sizes(limits: Option<Limits>) -> [Option<u64>; 3] {
     [limits.payload_bytes, limits.history_bytes, limits.history_events]
 }
 
-/// Fits a request to the node's release, and asks before a change that can terminate runs.
+/// Asks before a change that can terminate runs.
 pub(super) async fn prepare(
     client: &mut Client,
     node: &NodeArgs,
-    request: &mut SetNamespaceLimitsRequest,
+    request: &SetNamespaceLimitsRequest,
     yes: bool,
 ) -> Result<(), String> {
     let (set, reset) =
@@ -40,11 +40,6 @@ pub(super) async fn prepare(
     let found = client.list_namespace_limits(list).await.map_err(user_message)?.into_inner();
     let before = found.namespaces.into_iter().next().unwrap_or_default();
     let (own, in_force) = (sizes(before.own), sizes(before.in_force));
-    if in_force == [None; 3] {
-        request.reset.retain(|name| !FIELDS.contains(&name.as_str()));
-        let refusal = "the node runs release 0.6.0 or earlier, which has no size limits for single namespaces";
-        return if set == [None; 3] { Ok(()) } else { Err(refusal.into()) };
-    }
     if set[0].is_some_and(|new| Some(new) != in_force[0]) || (reset[0] && own[0].is_some()) {
         inform(
             "SDKs read the payload limit when they start, so restart the workers after this change.",

@@ -262,15 +262,8 @@ async fn fetch_admin_parts(
 
     let request = ListTaskQueueSettingsRequest { namespace: namespace(), ..Default::default() };
     let is_declared = |file: &Definition| !file.task_queues.is_empty();
-    let found = match admin.list_task_queue_settings(request).await {
-        // Earlier releases have no such settings.
-        Err(status)
-            if status.code() == Code::Unimplemented && !scope.desired.is_some_and(is_declared) =>
-        {
-            None
-        }
-        reply => scope.skip_if_denied(reply, "[task_queues]", is_declared)?,
-    };
+    let reply = admin.list_task_queue_settings(request).await;
+    let found = scope.skip_if_denied(reply, "[task_queues]", is_declared)?;
     let queues = found.unwrap_or_default().task_queues.into_iter();
     into.task_queues =
         queues.map(|queue| (queue.task_queue, queue.retry_lost_activities)).collect();

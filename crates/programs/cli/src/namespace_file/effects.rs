@@ -6,7 +6,7 @@ use everspan_admin_api::{
 };
 use everspan_proto::workflowservice::CountWorkflowExecutionsRequest;
 use everspan_rpcs::counts;
-use everspan_types::concurrency::{ConcurrencyScope, RATES_UNSUPPORTED, SEVERAL_RATES_UNSUPPORTED};
+use everspan_types::concurrency::ConcurrencyScope;
 use tonic::Code;
 
 use super::{
@@ -231,12 +231,5 @@ async fn replaced_runs(
         Err(status) if counts && status.code() == Code::InvalidArgument => return Ok(None),
         found => found.map_err(ClientError::Call)?.into_inner(),
     };
-    let by_type = change.scope.as_ref().is_some_and(|scope| !scope.activity_type.is_empty());
-    if change.needs_several_rates() && !found.supports_several_rates {
-        return Err(ClientError::Input(SEVERAL_RATES_UNSUPPORTED.into()));
-    }
-    if (change.rate.is_some() || counts || by_type) && !found.supports_rates {
-        return Err(ClientError::Input(RATES_UNSUPPORTED.into()));
-    }
     Ok(found.replacement().filter(|_| counts).map(|action| action.to_lowercase()))
 }

@@ -181,7 +181,7 @@ impl ConcurrencyLimit {
         entry
     }
 
-    /// The request that turns `old` into this limit. It has only the fields that need a change, for older nodes.
+    /// The request that turns `old` into this limit. It has only the fields that need a change.
     pub(super) fn request(
         &self,
         scope: &ConcurrencyScope,

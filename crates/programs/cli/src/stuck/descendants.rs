@@ -15,7 +15,7 @@ use everspan_proto::{
 };
 use serde::Serialize;
 
-use super::{sentence, wrap_text};
+use super::wrap_text;
 
 /// Most descendants that are checked. Each takes two calls.
 const CHECKS_MAX: usize = 50;
@@ -83,7 +83,10 @@ impl Descendants {
         let mut lines = Vec::new();
         for StuckDescendant { workflow_id, parent_workflow_id, groups } in &self.stuck {
             lines.extend(groups.iter().map(|group| {
-                format!("Child {workflow_id} of {parent_workflow_id} is stuck: {}", sentence(group))
+                format!(
+                    "Child {workflow_id} of {parent_workflow_id} is stuck: {}",
+                    group.message.clone()
+                )
             }));
         }
         if !self.unchecked.is_empty() {

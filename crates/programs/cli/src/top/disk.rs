@@ -54,10 +54,6 @@ pub(super) async fn show(
             "Only the {NAMESPACES_MAX} largest namespaces were read. --namespace reads any other"
         ));
     }
-    if scan.unsized_runs > 0 {
-        let runs = pluralize(scan.unsized_runs, "open run");
-        omissions.push(format!("The size of {runs} is unknown until all nodes are upgraded"));
-    }
     let mut workflow_types = scan.types();
     let smaller = workflow_types.split_off(workflow_types.len().min(args.limit.into()));
     if !smaller.is_empty() {

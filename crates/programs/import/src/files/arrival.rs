@@ -260,25 +260,12 @@ impl Arrival<'_> {
         if begins {
             let description = OpenWork::of(events, self.target.namespace).description();
             self.target.import(run, ImportStep::Description(description)).await?;
-            self.check_is_latest(run).await?;
         }
         if let Some(copy) = obsolete {
             self.target.order(copy, ImportOrder::Discard).await?;
         }
         self.target.order(run, if begins { ImportOrder::Begin } else { ImportOrder::Keep }).await?;
         Ok(())
-    }
-
-    /// Nodes of earlier releases let a run begin that has not got its workflow ID.
-    async fn check_is_latest(&self, run: &WorkflowExecution) -> Result<()> {
-        match self.latest(&run.workflow_id).await?.execution {
-            Some(latest) if latest == *run => Ok(()),
-            _ => Err(Error::Invalid(format!(
-                "the workflow ID {:?} has another run on this server: delete it, or use the server's own \
-                 release of this command",
-                run.workflow_id
-            ))),
-        }
     }
 
     /// Removes what arrived of a run if a step failed.

@@ -6,10 +6,7 @@ use everspan_admin_api::{
 };
 
 use super::{Copying, IDENTITY, ReportItem};
-use crate::{
-    concurrency::{check_supported, copy_of},
-    error::Result,
-};
+use crate::{concurrency::copy_of, error::Result};
 
 const UNFINISHED: &str = "it gets its places when the restore from a backup ends";
 
@@ -33,7 +30,6 @@ impl Copying<'_> {
 
     pub(super) async fn copy_limits_without_permits(&self) -> Result<()> {
         let limits = self.original_limits().await?;
-        check_supported(self.to.remote, self.to.namespace, &limits).await?;
         for limit in limits {
             self.to.remote.set_concurrency_limit(self.without_permits(limit.scope)).await?;
         }

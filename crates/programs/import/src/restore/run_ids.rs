@@ -47,11 +47,6 @@ pub(super) async fn are_free(
     Ok(check_on_target(to, request).await?.are_free)
 }
 
-/// True if the target speaks the protocol of kept run IDs and of [`everspan_types::wire::STANDALONE_IMPORTS`].
-pub(super) async fn is_upgraded(to: &Remote, namespace: NamespaceId) -> Result<bool> {
-    are_free(to, namespace, Vec::new()).await
-}
-
 /// Those of at most [`CHECKED_AT_ONCE`] runs that were erased.
 pub(super) async fn erased_run_ids(
     from: Source<'_>,
@@ -113,11 +108,6 @@ impl RunIdReport {
 
     /// Why the runs cannot keep their IDs, with the first of those that are taken.
     pub(super) async fn refusal(&self, to: &Remote, namespace: NamespaceId) -> Result<String> {
-        if !is_upgraded(to, namespace).await? {
-            return Ok(
-                "runs can keep their IDs once all nodes of the cluster run this release".into()
-            );
-        }
         let mut taken = Vec::new();
         for id in self.first_refused.iter().flatten() {
             if !are_free(to, namespace, vec![id.clone()]).await? {

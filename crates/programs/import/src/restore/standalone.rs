@@ -210,7 +210,6 @@ impl Copying<'_> {
             let ids = some.iter().map(|listed| listed.run_id.clone()).collect();
             let erased =
                 run_ids::erased_run_ids(self.from, self.to.remote, self.old_id, ids).await?;
-            let is_upgraded = run_ids::is_upgraded(self.to.remote, self.old_id).await?;
             let copy = async |listed: &ListedStandalone| -> Result<()> {
                 let leave_out =
                     |why: &str| self.record(|report| report.leave_out(listed.item(why)));
@@ -223,8 +222,6 @@ impl Copying<'_> {
                     leave_out(
                         "its handler sends its result to the original: start it again if it may run twice",
                     );
-                } else if !is_upgraded {
-                    leave_out("finish the cluster's upgrade, and restore under another name");
                 } else {
                     self.unless_fatal(self.copy_standalone(listed).await, |why| listed.item(why))?;
                 }

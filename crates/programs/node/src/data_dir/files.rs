@@ -8,7 +8,7 @@ use std::{
 
 /// Format of a new directory.
 pub const FORMAT: u32 = 1;
-/// Format of a single node's directory with compressed histories. Changes that older releases cannot read increase it.
+/// The newest format that opens. Releases 0.4.0 to 0.8.0 gave it to a single node's directory with compressed histories.
 pub const FORMAT_NEWEST: u32 = 2;
 
 pub(super) const IDENTITY: &str = "everspan.json";

@@ -21,8 +21,6 @@ use crate::{DataDir, restart};
 const RETRIES: &str = "_EVERSPAN_MOVE_RETRIES";
 /// Each pause is eight times the last, because a restart interrupts a single node's service.
 const PAUSES: Backoff = Backoff::from_millis(30_000, 86_400_000);
-/// The newest protocol of release 0.1, which reads only sled.
-const SLED_ONLY_PROTOCOL: u8 = 3;
 
 fn is_in_sled(store: &Path) -> bool {
     store.join("db").exists() && !store.join("rows.db").exists()
@@ -30,12 +28,8 @@ fn is_in_sled(store: &Path) -> bool {
 
 /// True if the rows are to move although `storage.engine` does not ask for it.
 pub(super) fn is_automatic(config: &Config, store: &Path) -> bool {
-    let keeps_downgrade = (1..=SLED_ONLY_PROTOCOL).contains(&config.cluster.protocol_max);
     // The new database would replace a link, and so end up on another disk.
-    config.storage.engine.0.is_none()
-        && is_in_sled(store)
-        && !keeps_downgrade
-        && !store.is_symlink()
+    config.storage.engine.0.is_none() && is_in_sled(store) && !store.is_symlink()
 }
 
 /// Opens the rows in SQLite, or in sled if they cannot be moved.

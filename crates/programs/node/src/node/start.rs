@@ -1,6 +1,7 @@
 //! Starts a node in phases. Each phase uses the results of the one before.
 
 mod joining;
+mod protocol;
 mod serving;
 mod shards;
 mod stores;
@@ -15,7 +16,6 @@ use everspan_meta::MetaHandle;
 use everspan_peers::{PeerListener, Peers};
 use everspan_replication::Runner;
 use everspan_storage::{Store, SwitchedStore};
-use everspan_types::wire;
 use everspan_worker_faults::FaultPlan;
 
 use self::stores::EarlierStarts;
@@ -109,8 +109,7 @@ impl Node {
         let log = open_log(config, data, &start.memory, ports.tls.as_ref()).await?;
         let earlier = EarlierStarts::read(&log, data);
         let joined = start.join(log, database.clone()).await?;
-        let peers = joined.network.peers.clone();
-        database.allow_when(move || peers.protocol() >= wire::SEGMENTS);
+        database.allow_segments();
         crate::authentication::check(config, &joined.meta).await.map_err(Error::Listen)?;
         if !crate::cluster::names_others(config) {
             let dir = data.path().to_owned();

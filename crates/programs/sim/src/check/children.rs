@@ -99,24 +99,13 @@ pub(super) fn reports(run: &Run, _: &Observations, histories: &Histories) -> Che
 }
 
 /// Once the messages of a run's close have arrived, its pending children have ended or were asked to cancel.
-pub(super) fn close_policies(
-    run: &Run,
-    record: &Observations,
-    histories: &Histories,
-) -> CheckResult {
+pub(super) fn close_policies(run: &Run, histories: &Histories) -> CheckResult {
     let heir = histories.of(&run.workflow_id).find(|next| next.created == run.closed);
     // A run that ends by its own reset leaves the children from before the reset point to its heir.
     let own_heir =
         heir.filter(|heir| heir.reset.as_ref().is_some_and(|reset| reset.base == run.id));
-    for (initiated, pending) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
+    for (initiated, _) in run.state.children.iter().filter(|_| run.closed != Commit::NEVER) {
         if own_heir.is_some_and(|heir| *initiated <= heir.copied_up_to) {
-            continue;
-        }
-        if *initiated <= run.copied_up_to
-            && pending.run_id.is_empty()
-            && record.is_before_upgrade(run.started_at)
-        {
-            // upgrades.md: "A reset run asks its children" only once all nodes are upgraded.
             continue;
         }
         let request = request(run, *initiated)?;

@@ -13,7 +13,7 @@ use everspan_types::Time;
 use crate::{
     commands::nexus::handler_workflow_id,
     histories::{Histories, Run, closes_operation, time},
-    record::{Observations, calls::CheckResult},
+    record::calls::CheckResult,
 };
 
 struct OpenOperation<'a> {
@@ -22,7 +22,7 @@ struct OpenOperation<'a> {
     is_started: bool,
 }
 
-pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> CheckResult {
+pub(super) fn check(run: &Run, histories: &Histories) -> CheckResult {
     let mut open = BTreeMap::new();
     for event in &run.events {
         let id = event.event_id;
@@ -69,7 +69,7 @@ pub(super) fn check(run: &Run, record: &Observations, histories: &Histories) -> 
                 return Some(histories.delivered_by(end.closed));
             }
             // A reset run asks for an earlier outcome, once it knows of the start.
-            let asked = started.filter(|_| !record.is_before_upgrade(run.started_at))?.0;
+            let asked = started?.0;
             Some(histories.delivered_by(asked)).filter(|arrival| *arrival < end.deleted)
         };
         if ends.filter_map(arrival).any(|arrival| arrival < timed_out) {

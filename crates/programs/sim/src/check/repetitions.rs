@@ -13,8 +13,6 @@ use crate::{
     record::{Issuer, Observations},
 };
 
-/// Runs before the latest whose starts and resets the previous protocol knows.
-const REMEMBERED_RUNS: usize = 16;
 const UPDATES_KNOWN_FOR: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,14 +87,9 @@ pub(super) fn request_ids(record: &Observations, histories: &Histories, wrong: &
             let earlier: Vec<&Run> = earlier
                 .filter(|run| (first.created..second.created).contains(&run.created))
                 .collect();
-            let is_known_to_release = match kind {
-                EffectKind::Start | EffectKind::Reset => earlier.len() <= REMEMBERED_RUNS,
-                _ => [&second.id, &second.follows, &second.first_run].contains(&&first.id),
-            };
             // "repeated requests" in compatibility.md: only the deletion of that run, or of the latest, forgets.
-            let is_remembered = again <= first.deleted
-                && earlier.iter().all(|run| run.replaced < run.deleted)
-                && (!record.is_before_upgrade(first.started_at) || is_known_to_release);
+            let is_remembered =
+                again <= first.deleted && earlier.iter().all(|run| run.replaced < run.deleted);
             let is_in_scope = match kind {
                 // TerminateWorkflowExecutionRequest has no request ID.
                 EffectKind::Termination => false,

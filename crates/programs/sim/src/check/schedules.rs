@@ -117,7 +117,7 @@ pub(super) fn check(record: &Observations, histories: &Histories) -> Vec<Violati
         {
             let is_recent = second.state.info.start_time
                 < first.state.info.start_time + DELETED_REQUEST_RETENTION;
-            if is_recent && !record.is_before_upgrade(first.state.info.start_time) {
+            if is_recent {
                 report(Check::RequestIds, "its request created it again after its deletion".into());
             }
             continue;

@@ -35,7 +35,6 @@ struct SimBrokerDriver<'a> {
     owners: &'a Owners<SimNodes>,
     routes: &'a Routes<SimNodes>,
     setup: &'a Setup,
-    protocol: u8,
     is_limited: bool,
     now: Time,
 }
@@ -59,7 +58,7 @@ impl Driver for SimBrokerDriver<'_> {
     }
 
     fn leaders(&self) -> Option<ShardLeaders> {
-        self.owners.leaders(self.protocol, self.routes.leaders())
+        self.owners.leaders(self.routes.leaders())
     }
 
     fn is_alone(&self) -> bool {
@@ -117,7 +116,6 @@ impl BrokerShell {
             owners: &post.owners,
             routes: &post.routes,
             setup: cx.setup,
-            protocol: post.protocol(cx.setup),
             is_limited: self.is_limited,
             now: cx.now(),
         };
@@ -165,8 +163,6 @@ impl BrokerShell {
                 self.check_plan(post, cx, &queue);
                 post.send_to_broker(cx, BrokerMessage::AllLocal(Broadcast::Planned(queue)));
             }
-            // Only the metrics need it.
-            Action::Count(_) => {}
             Action::TickAt(tick) => {
                 self.timer += 1;
                 let wait = tick.since(cx.now()).max(Duration::from_micros(1));

@@ -1,13 +1,9 @@
-//! Encodes and decodes requests and responses in the seeds with an upgrade, at the cluster's current protocol.
+//! Encodes and decodes requests and responses in the seeds with an upgrade.
 //!
 //! Other seeds pass the values on directly, which is faster.
 
-use everspan_broker::BrokerRequest;
-use everspan_shard::transmit_request;
-use everspan_types::{
-    Error, Result,
-    wire::{self, PROTOCOL},
-};
+use everspan_shard::{transmit_request, transmit_response};
+use everspan_types::{Error, Result, wire};
 
 use super::NodeContext;
 use crate::{
@@ -34,20 +30,13 @@ impl NodeContext<'_> {
     }
 
     fn transmit_request(&mut self, id: PeerRequestId, request: &mut PeerRequest) -> Result<()> {
-        let protocol =
-            if self.record.old_nodes.is_empty() { PROTOCOL } else { self.record.old_protocol };
         match request {
             PeerRequest::Shard(shard, sent) => {
-                let (receiver, received, encoding) = transmit_request(*shard, sent, protocol)?;
+                let (receiver, received) = transmit_request(*shard, sent)?;
                 *shard = receiver;
-                self.record
-                    .encoded_requests
-                    .insert(id, (std::mem::replace(sent, received), encoding));
+                self.record.encoded_requests.insert(id, std::mem::replace(sent, received));
             }
             PeerRequest::Broker(sent) => {
-                if let BrokerRequest::Poll(poll) = sent {
-                    *sent = poll.clone().for_protocol(protocol);
-                }
                 *sent = wire::from_bytes(&wire::to_bytes(sent))
                     .map_err(|e| Error::internal(e.to_string()))?;
             }
@@ -57,7 +46,7 @@ impl NodeContext<'_> {
     }
 
     fn transmit_response(&mut self, id: PeerRequestId, response: ReplyResult) -> ReplyResult {
-        let Some((request, encoding)) = self.record.encoded_requests.remove(&id) else {
+        let Some(request) = self.record.encoded_requests.remove(&id) else {
             return response;
         };
         let sent = match response {
@@ -66,7 +55,7 @@ impl NodeContext<'_> {
             other => return other,
         };
         let error = sent.as_ref().err().cloned();
-        let received = encoding.decode(&request, &encoding.encode(sent));
+        let received = transmit_response(&request, sent);
         if received.as_ref().err() != error.as_ref() {
             self.record.fail(
                 Check::Compatibility,

@@ -18,7 +18,7 @@ impl NodeContext<'_> {
         let wire = self.transmit(wire);
         if let PeerMessage::PeerRequest(_, peer_request) = &wire
             && self.record.old_nodes.contains(&to)
-            && let Some(name) = new_request(peer_request, self.record.old_protocol)
+            && let Some(name) = new_request(peer_request)
         {
             self.record
                 .fail(Check::Compatibility, format!("node {to} gets the new question {name}"));

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_replication::{Error as LogError, LogAction, LogEvent, Message as LogTalk};
-use everspan_types::{incarnation::node_of, wire::INCARNATIONS};
+use everspan_types::incarnation::node_of;
 
 use super::{LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, meta::META};
 use crate::{
@@ -104,9 +104,7 @@ impl NodeProcess {
             LogAction::SetDamaged(is_damaged) => self.log.set_damaged(group, is_damaged),
             LogAction::SetMembers(desired) => {
                 // The meta group sets its members with each state that it publishes.
-                if self.post.protocol(cx.setup) >= INCARNATIONS {
-                    self.log.set_incarnations(&self.meta.known.snapshot().returned_ids());
-                }
+                self.log.set_incarnations(&self.meta.known.snapshot().returned_ids());
                 self.log.set_members(group, desired);
             }
             // This goes over the network; see `ShardShell`.

@@ -1,12 +1,12 @@
 //! Adds offers like those of a change that was never committed. Real ones rarely meet a later task of the same event.
 
-use everspan_types::{Offer, TaskRef, wire};
+use everspan_types::{Offer, TaskRef};
 
 use super::NodeContext;
 
 /// Sometimes returns a variant of a real offer: with another stamp, or for the first worker's sticky queue.
-pub(super) fn lost_offer(cx: &mut NodeContext<'_>, protocol: u8, real: &Offer) -> Option<Offer> {
-    let chance = if protocol < wire::EARLY_OFFERS { 0 } else { cx.setup.lost_offers };
+pub(super) fn lost_offer(cx: &mut NodeContext<'_>, real: &Offer) -> Option<Offer> {
+    let chance = cx.setup.lost_offers;
     if chance == 0 || !cx.sched.rng.chance(chance) {
         return None;
     }

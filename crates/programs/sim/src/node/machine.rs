@@ -6,7 +6,7 @@ use everspan_peers::Nodes;
 use everspan_replication::{Config, RaftNode as Log, RetentionBug, faulty::FaultyFs};
 use everspan_shard::RANDOM_KEYS;
 use everspan_storage::{SegmentSizes, SegmentedStore};
-use everspan_types::{Time, incarnation::replica_id, wire::SEGMENTS};
+use everspan_types::{Time, incarnation::replica_id};
 
 use super::{
     LOG_TICK, LogMessage, MailboxMessage, Mailboxes, NodeContext, NodeProcess, PURGE_INTERVAL,
@@ -149,8 +149,9 @@ impl Machine {
         let mut meta = MetaShell::open(&post, cx, &self.store, &mut log, self.versions.clone())?;
         meta.begin(&mut post, cx);
         let store = SegmentedStore::new(self.store.clone(), RANDOM_KEYS, SegmentSizes::TINY);
-        let (has_segments, protocol) = (setup.has_segments, self.versions.protocol(setup));
-        store.allow_when(move || has_segments && protocol() >= SEGMENTS);
+        if setup.has_segments {
+            store.allow_segments();
+        }
         let mut up = NodeProcess {
             store: Arc::new(store),
             shards: BTreeMap::new(),

@@ -103,7 +103,6 @@ impl Driver for SimReplicaDriver {
             ReplicaBug::TrustOfferedQueues => Mutation::TrustOfferedQueues,
             ReplicaBug::ForgetMessages => Mutation::ForgetMessages,
             ReplicaBug::ForgetReceipts => Mutation::ForgetReceipts,
-            ReplicaBug::IgnoreCuts => Mutation::IgnoreCuts,
             ReplicaBug::StaleReads => Mutation::StaleReads,
             ReplicaBug::ForgetTimers => Mutation::ForgetTimers,
             ReplicaBug::KeepUsage => Mutation::KeepUsage,
@@ -239,9 +238,6 @@ impl ShardShell {
             for event in events.iter().filter(|_| cx.setup.has_concurrency_limits) {
                 if let (LogEvent::Committed { index, .. }, Some(batch)) = (event, change_of(event))
                 {
-                    if post.protocol(cx.setup) < everspan_types::wire::PROVISIONAL_PERMITS {
-                        cx.record.permits.record_old_protocol(cx.sched.now);
-                    }
                     let faults =
                         cx.record.permits.record_commit(cx.sched.now, self.id, *index, &batch);
                     faults.into_iter().for_each(|fault| cx.record.fail(Check::Concurrency, fault));
@@ -367,7 +363,7 @@ impl ShardShell {
                 Action::CancelAttempt(_) => {}
                 Action::Offer(offers) => {
                     for offer in offers {
-                        let lost = lost_offer(cx, post.protocol(cx.setup), &offer);
+                        let lost = lost_offer(cx, &offer);
                         for offer in std::iter::once(offer).chain(lost) {
                             post.send_to_broker(cx, post.owners.offer(offer));
                         }

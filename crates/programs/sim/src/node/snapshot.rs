@@ -7,7 +7,7 @@ use everspan_shard::message::Input;
 use everspan_types::{
     NamespaceId, QueueKey, Routing,
     concurrency::{ConcurrencyLimits, ConcurrencyLookup, ConcurrencySource, KnownLimits},
-    wire::PROTOCOL,
+    wire::{PROTOCOL, PROTOCOL_OLDEST},
 };
 use parking_lot::RwLock;
 
@@ -22,7 +22,7 @@ impl SharedSnapshot {
     /// Looks up routes in the latest state.
     pub(crate) fn routing(&self) -> Routing {
         let this = self.clone();
-        Routing::new(|| true, move |queue| this.0.read().1.route(queue).cloned())
+        Routing::new(move |queue| this.0.read().1.route(queue).cloned())
     }
 
     /// Looks up concurrency limits in the latest state.
@@ -33,7 +33,7 @@ impl SharedSnapshot {
     /// Looks up the protocol that all nodes speak, as far as the node knows.
     pub(crate) fn protocol(&self, setup: &Setup) -> impl Fn() -> u8 + Send + Sync + use<> {
         let begins_old = setup.upgrade.is_some() && setup.mutation != Some(Mutation::SpeakEarly);
-        let (this, first) = (self.clone(), if begins_old { setup.old_protocol } else { PROTOCOL });
+        let (this, first) = (self.clone(), if begins_old { PROTOCOL_OLDEST } else { PROTOCOL });
         move || this.0.read().1.protocol.max(first)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everspan_execution::State;
-use everspan_shard::{MessageProgress, Ownership, Shard, cut_of};
+use everspan_shard::{MessageProgress, Ownership, Shard};
 use everspan_storage::Batch;
 use everspan_types::{Error, Result, RunId, ShardId, Time, retention::Retention};
 use uuid::Uuid;
@@ -103,12 +103,12 @@ impl Observations {
         let kinds: BTreeSet<u8> = keys().filter_map(|key| key.first().copied()).collect();
         let runs: BTreeSet<RunId> = keys().filter_map(|key| run_of(key)).collect();
         if !self.old_nodes.is_empty()
-            && let Some(row) = compatibility::new_row(&batch, self.old_protocol)
+            && let Some(row) = compatibility::new_row(&batch)
         {
             self.fail(Check::Compatibility, format!("entry {index} of shard {id} has {row}"));
         }
         self.cuts.record_sent(id, MessageProgress::sent_in(&batch));
-        let (cut, was_frozen) = (cut_of(&batch), shard.mode.is_frozen());
+        let was_frozen = shard.mode.is_frozen();
         let was_giving = shard.store.slot_record().giving.is_some();
         let granting = self.mirrors.queues.record(shard, &batch)?;
         shard.store.table.apply(index, batch);
@@ -120,9 +120,6 @@ impl Observations {
         if kinds.contains(&b's') || kinds.contains(&b'F') {
             shard.load_slots()?;
             shard.mode.load_freezing(&shard.store)?;
-        }
-        if let Some(number) = cut {
-            self.cuts.record_cut(id, number, MessageProgress::of(shard)?);
         }
         let work = kinds.iter().find(|kind| !BOOKKEEPING_ROWS.contains(kind));
         if let Some(kind) = work.filter(|_| was_frozen && shard.mode.is_frozen()) {

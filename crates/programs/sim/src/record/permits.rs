@@ -5,7 +5,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
     sync::Arc,
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -24,9 +23,6 @@ use crate::setup::WORKFLOW_TYPE;
 
 /// A workflow (event 0), or an attempt of an activity: the scheduled event, and the attempt.
 type WorkId = (i64, i32);
-
-/// Time after a node's last entry under the previous protocol in which its changes may still be committed.
-const UPGRADE_LAG: Duration = Duration::from_secs(5);
 
 /// A workflow, or an attempt of an activity.
 #[derive(Clone, Debug)]
@@ -75,8 +71,6 @@ pub(crate) struct PermitLedger {
     counting: BTreeMap<u64, RangeInclusive<Time>>,
     /// The keys of open runs that were reset, by the new run.
     passed_keys: BTreeMap<RunId, KeyHistory>,
-    /// Families from before this time may share one permit among all children, as the previous protocol does.
-    upgraded: Time,
     /// The closed runs whose attempts hold permits, with their shards.
     pub(crate) lingering: BTreeSet<(u32, RunId)>,
     pub(crate) attempts: AttemptLedger,
@@ -127,11 +121,6 @@ impl PermitLedger {
         }
         let key = work.keys.under(limit.number, self.counting.get(&limit.number)?);
         (!key.is_empty()).then_some(key)
-    }
-
-    /// A node still speaks the previous protocol.
-    pub(crate) fn record_old_protocol(&mut self, now: Time) {
-        self.upgraded = now + UPGRADE_LAG;
     }
 
     /// When a node last changed the limits that it shows.
@@ -278,11 +267,6 @@ impl PermitLedger {
             .is_some_and(|(chain, id)| chain.ancestors.contains(&id))
     }
 
-    fn is_old_child(&self, work: &LimitedWork) -> bool {
-        self.chain(work)
-            .is_some_and(|chain| chain.origin < self.upgraded && !chain.ancestors.is_empty())
-    }
-
     /// How many run at a gate, and those of them that have lent to none of the others.
     fn running_at_gate(&self, limit: &ConcurrencyLimit, key: &str) -> (usize, Vec<&LimitedWork>) {
         let here =
@@ -302,7 +286,7 @@ impl PermitLedger {
             self.work.contains_key(&run) && self.rows.keys().any(|(_, other)| *other == run)
         };
         let counted = self.attempts.unfinished_attempts().filter(|attempt| {
-            attempt.seen > self.upgraded.max(*activated)
+            attempt.seen > *activated
                 && (limit.scope.task_queue() == Some(attempt.task_queue.as_str())
                     || limit.scope.activity_type() == Some(attempt.activity_type.as_str()))
                 && (key.is_empty() || key == attempt.fairness_key)
@@ -321,8 +305,7 @@ impl PermitLedger {
         let (count, working) = self.running_at_gate(limit, key);
         // An orphan may never have learned of its ancestors.
         let id = work.chain.map(|id| id.to_string()).unwrap_or_default();
-        let has_lender =
-            working.iter().any(|other| other.children.contains(&id)) && !self.is_old_child(work);
+        let has_lender = working.iter().any(|other| other.children.contains(&id));
         !has_lender && !limit.permits_of(key).admits(count as u64)
     }
 
@@ -333,20 +316,12 @@ impl PermitLedger {
         for limit in limits.filter(|limit| limit.state == ConcurrencyState::Active) {
             let Some(key) = self.key(work, limit) else { continue };
             let origin = self.chain(work).filter(|_| work.may_inherit).map(|chain| chain.origin);
-            if origin.is_some_and(|at| at < self.upgraded) {
-                continue;
-            }
             let PermitCount::AtMost(permits) =
                 self.most_permits(limit.number, key, origin.unwrap_or(work.seen))
             else {
                 continue;
             };
-            let count = self
-                .running_at_gate(limit, key)
-                .1
-                .iter()
-                .filter(|other| !self.is_old_child(other))
-                .count()
+            let count = self.running_at_gate(limit, key).1.iter().count()
                 + self.running_without_run(limit, key);
             self.last_permits += u64::from(count == permits as usize);
             // What ran before a limit has claimed its permit, even beyond the limit, and passes it on.

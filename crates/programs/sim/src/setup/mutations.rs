@@ -203,8 +203,6 @@ mutations! {
     KeepNoEntries: [KeptEntries], |s| s.backup().cluster();
     /// A shard thaws only in its leader's memory.
     LoseThaws: [Frozen], |s| s.backup().seconds(40);
-    /// Shards do not propagate a backup's cut.
-    IgnoreCuts: [CutMessages], |s| s.messages().faults(200, &["a backup"]);
     /// A shard that is held for a cut still replies.
     ReplyWhileHeld: [HeldCuts], |s| s.backup();
     /// A deposed leader confirms that it held its shard.
@@ -230,7 +228,7 @@ mutations! {
     /// Closed runs are never deleted.
     NeverExpire: [Retention], |s| s.short_retention().seconds(3);
     /// Nodes use the newest protocol before all of them speak it.
-    SpeakEarly: [Compatibility], |s| s.old_nodes().concurrency().with(|s| s.meddles = true);
+    SpeakEarly: [Compatibility], |s| s.old_nodes();
     /// A run counts the bytes of an event that it does not buffer.
     MiscountBuffer: [ChangeInvariants], |s| s;
     /// The log's fsync does nothing.

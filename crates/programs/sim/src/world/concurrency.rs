@@ -7,7 +7,7 @@ use everspan_execution::{
     gate::PermitId,
     state::permits::{PermitPhase, WORKFLOW},
 };
-use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange};
+use everspan_meta::{Change, ConcurrencyAction, ConcurrencyChange, LimitSettings};
 use everspan_shard::{BusiestQuery, GateQuery, Shard};
 use everspan_types::{
     Result, RunId, Slots, Time,
@@ -38,54 +38,25 @@ impl Simulation {
         self.latest_meta().concurrency.get(&NAMESPACE).cloned()
     }
 
-    fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, action: ConcurrencyAction) {
-        let action = match action {
-            ConcurrencyAction::Set { permits, overrides } if self.setup.has_rates => {
-                let permits = if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
-                    Some(PermitCount::Unlimited)
-                } else {
-                    permits
-                };
-                ConcurrencyAction::Configure {
-                    permits,
-                    overrides,
-                    rate: Some(Some(RATE)),
-                    keeps_newest: None,
+    fn change_limit(&mut self, node: u64, scope: ConcurrencyScope, mut action: ConcurrencyAction) {
+        if let ConcurrencyAction::Change(settings) = &mut action {
+            if self.setup.has_rates {
+                if self.sched.rng.chance(50) || self.setup.limits_only_workflows {
+                    settings.permits = Some(PermitCount::Unlimited);
                 }
+                settings.rates = Some(Some(RATE).into());
             }
-            other => other,
-        };
-        let action = self.with_debounce(&scope, action);
+            if self.setup.debounces && !scope.counts_activities() {
+                settings.keeps_newest = Some(self.sched.rng.chance(80));
+            }
+        }
         let change = ConcurrencyChange::new(self.sched.now, scope, action);
         self.request_change(node, None, Change::ChangeConcurrency(NAMESPACE, Box::new(change)));
     }
 
-    /// Also turns debounce on or off when a limit on workflows is set, in the seeds that have it.
-    fn with_debounce(
-        &mut self,
-        scope: &ConcurrencyScope,
-        action: ConcurrencyAction,
-    ) -> ConcurrencyAction {
-        if !self.setup.debounces || self.setup.upgrade.is_some() || scope.counts_activities() {
-            return action;
-        }
-        let (permits, overrides, rate) = match action {
-            ConcurrencyAction::Set { permits, overrides } => (permits, overrides, None),
-            ConcurrencyAction::Configure { permits, overrides, rate, .. } => {
-                (permits, overrides, rate)
-            }
-            ConcurrencyAction::Remove
-            | ConcurrencyAction::Change(_)
-            | ConcurrencyAction::Pause(..) => return action,
-        };
-        ConcurrencyAction::of(permits, overrides, rate, Some(self.sched.rng.chance(80)))
-    }
-
     /// Creates, changes or removes a limit.
     pub(crate) fn limits_change(&mut self, node: u64) {
-        let knows_rates =
-            self.setup.old_protocol >= everspan_types::wire::RATE_LIMITS || self.is_upgraded();
-        if !self.setup.has_concurrency_limits || (self.setup.has_rates && !knows_rates) {
+        if !self.setup.has_concurrency_limits {
             return;
         }
         if !self.latest_meta().by_id.contains_key(&NAMESPACE) {
@@ -126,7 +97,10 @@ impl Simulation {
             let key = FAIRNESS_KEYS[rng.below(FAIRNESS_KEYS.len())].to_owned();
             let permits =
                 [None, Some(PermitCount::Unlimited), Some(permits), Some(permits)][rng.below(4)];
-            ConcurrencyAction::Set { permits: None, overrides: vec![(key, permits)] }
+            ConcurrencyAction::Change(LimitSettings {
+                overrides: vec![(key, permits)],
+                ..Default::default()
+            })
         } else {
             ConcurrencyAction::set(permits)
         };
@@ -218,8 +192,11 @@ impl Simulation {
         let Some(limits) = self.concurrency_limits() else { return true };
         for limit in limits.limits.values().filter(|limit| is_closed(limit)) {
             let overrides = limit.overrides.keys().map(|key| (key.clone(), None)).collect();
-            let action =
-                ConcurrencyAction::Set { permits: Some(PermitCount::AtMost(2)), overrides };
+            let action = ConcurrencyAction::Change(LimitSettings {
+                permits: Some(PermitCount::AtMost(2)),
+                overrides,
+                ..Default::default()
+            });
             let node = self.pick_node();
             self.change_limit(node, limit.scope.clone(), action);
         }

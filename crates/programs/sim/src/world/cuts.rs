@@ -6,10 +6,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everspan_shard::{
-    HeldAt, HoldStep, LogReport, MessageProgress, NodeLogs, Shard, cut_of,
+    HeldAt, HoldStep, LogReport, MessageProgress, NodeLogs, Shard,
     message::{Input, ShardRequest},
 };
-use everspan_storage::Batch;
 use everspan_types::{Error, Result, ShardId, Slots};
 use uuid::Uuid;
 
@@ -45,15 +44,12 @@ pub(crate) struct CutCoordinator {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CutPhase {
     Holding,
-    Writing,
     Releasing,
 }
 
 #[derive(Debug)]
 struct RunningCut {
     token: Uuid,
-    /// The number of its rows, if it is a full backup's.
-    number: Option<u64>,
     /// The entries that were visible when it began.
     began: BTreeMap<u32, u64>,
     phase: CutPhase,
@@ -144,7 +140,6 @@ impl Simulation {
         let token = Uuid::from_u128(self.backup.step.into());
         self.backup.cut = Some(RunningCut {
             token,
-            number: self.sched.rng.chance(10).then(|| self.record.cuts.begin()),
             began: self.record.ledger.visible_now(),
             phase: CutPhase::Holding,
             held: BTreeMap::new(),
@@ -179,7 +174,6 @@ impl Simulation {
         match held {
             Ok(held) if cut.phase == CutPhase::Holding => {
                 cut.held.insert(shard, held.index);
-                cut.is_void |= cut.number.is_some_and(|number| held.cut >= number);
             }
             Ok(_) => {}
             Err(_) => cut.is_void = true,
@@ -193,29 +187,25 @@ impl Simulation {
     fn end_step(&mut self) {
         let Some(cut) = &mut self.backup.cut else { return };
         cut.is_void |= cut.left > 0;
-        match (cut.phase, cut.number) {
-            (CutPhase::Holding, Some(number)) if !cut.is_void => {
-                self.begin_step(CutPhase::Writing, |_, _| HoldStep::WriteCut { number });
-            }
-            (CutPhase::Holding | CutPhase::Writing, number) => {
+        match cut.phase {
+            CutPhase::Holding => {
                 self.begin_step(CutPhase::Releasing, |cut, shard| HoldStep::End {
                     token: cut.token,
                     index: cut.held.get(&shard).copied().unwrap_or(0),
-                    is_written: number.is_some(),
+                    unused: false,
                 });
             }
-            (CutPhase::Releasing, _) => {
+            CutPhase::Releasing => {
                 self.backup.step += 1;
                 if let Some(cut) = self.backup.cut.take().filter(|cut| !cut.is_void) {
-                    self.sched
-                        .log(|| format!("a cut by holding: {:?}, {:?}", cut.held, cut.number));
+                    self.sched.log(|| format!("a cut by holding: {:?}", cut.held));
                     self.backup.cuts += 1;
                     if let Err(error) = self.check_cut(&cut) {
                         self.record.fail(
                             Check::HeldCuts,
                             format!("the cut {:?} is wrong: {error}", cut.held),
                         );
-                    } else if cut.number.is_none() {
+                    } else {
                         let wait = self.sched.rng.millis(1, 600);
                         let ship = BackupEvent::Ship(cut.held);
                         return self.sched.after(wait, SimEvent::Backup(ship));
@@ -229,20 +219,9 @@ impl Simulation {
     /// Checks a cut that counts as valid.
     fn check_cut(&mut self, cut: &RunningCut) -> Result<()> {
         let ledger = &self.record.ledger;
-        let mut indices = cut.held.clone();
-        for (shard, index) in &mut indices {
-            let Some(number) = cut.number else { break };
-            let is_cut = |batch: Batch| cut_of(&batch) >= Some(number);
-            let mut later = ledger.range(*shard, *index, u64::MAX);
-            let row = later.find(|(_, data)| Batch::decode(data).is_ok_and(is_cut));
-            *index = row.ok_or_else(|| Error::internal(format!("shard {shard} lacks its row")))?.0;
-        }
-        if let Some(fault) = ledger.order_fault(&indices, &cut.began) {
+        let indices = &cut.held;
+        if let Some(fault) = ledger.order_fault(indices, &cut.began) {
             return Err(Error::internal(fault));
-        }
-        if cut.number.is_some() {
-            // The audit checks the messages at its rows.
-            return Ok(());
         }
         if self.backup.shards.is_empty() {
             let empty = |id: &u32| empty_shard(ShardId(*id), self.setup.shards);

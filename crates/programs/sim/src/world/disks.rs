@@ -146,7 +146,7 @@ impl Simulation {
             self.mount(node, &DiskImage { incarnation, ..DiskImage::default() });
             self.start_node(node);
         } else if let Some(leader) = self.meta_leader() {
-            self.request_change(leader, None, Change::RaiseProtocol(wire::INCARNATIONS));
+            self.request_change(leader, None, Change::RaiseProtocol(wire::PROTOCOL_OLDEST));
             self.request_change(leader, None, Change::Reincarnate(node, dir, String::new()));
         }
     }

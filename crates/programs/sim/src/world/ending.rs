@@ -347,7 +347,6 @@ impl Simulation {
                 }
             }
         }
-        self.record.violations.extend(Check::CutMessages.violations(self.record.cuts.faults()));
         let histories = Histories::new(&self.record.journal, stored, &self.setup);
         let wrong = check::check(&self.record, &histories);
         self.record.violations.extend(wrong);

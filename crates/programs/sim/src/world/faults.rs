@@ -2,12 +2,11 @@
 
 use everspan_broker::PartitionKey;
 use everspan_meta::GROUP;
-use everspan_shard::message::{Input, SelfMessage, ShardRequest};
+use everspan_shard::message::SelfMessage;
 use everspan_types::{QueueKey, TaskKind};
 
 use super::{Simulation, slots};
 use crate::{
-    message::ShardCaller,
     node::Machine,
     sched::{NodeEvent, SimEvent},
     setup::{NAMESPACE, QUEUE},
@@ -56,7 +55,6 @@ pub(crate) const FAULTS: &[Fault] = &[
     Fault { name: "a shard moves twice", weight: 4, strike: Simulation::shard_moves_twice },
     Fault { name: "leaders move", weight: 15, strike: leaders_move },
     Fault { name: "replicas move", weight: 15, strike: Simulation::replicas_move },
-    Fault { name: "a backup", weight: 15, strike: back_up },
 ];
 
 /// A random other node, if there is one.
@@ -276,23 +274,4 @@ fn clock_jumps(world: &mut Simulation, _: u64) {
 fn worker_restarts(world: &mut Simulation, _: u64) {
     let worker = world.sched.rng.below(world.workers.workers.len());
     world.workers.restart(worker);
-}
-
-/// Cuts the shards that have a leader, one after the other. The other shards learn of the cut from them.
-pub(crate) fn back_up(world: &mut Simulation, _: u64) {
-    let number = world.record.cuts.begin();
-    world.sched.log(|| format!("the shards are cut: {number}"));
-    for node in world.setup.nodes() {
-        let (machine, mut cx) = world.at(node);
-        let Some(up) = &mut machine.up else { continue };
-        for shell in up.shards.values_mut().filter(|shell| shell.replica.term().is_some()) {
-            if cx.sched.rng.chance(70) {
-                shell.handle(
-                    &mut up.post,
-                    &mut cx,
-                    Input::Request(ShardRequest::Cut { number }, ShardCaller::NOBODY),
-                );
-            }
-        }
-    }
 }

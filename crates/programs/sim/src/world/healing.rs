@@ -76,11 +76,11 @@ impl Simulation {
 
     /// Does what a node does with each heartbeat.
     pub(super) fn heal(&mut self, node: u64) {
-        let Some(up) = &self.machines[node as usize - 1].up else { return };
-        if up.post.protocol(&self.setup) >= wire::SLOW_NODES {
-            self.choose_routes(node);
-            self.review_health(node);
+        if self.machines[node as usize - 1].up.is_none() {
+            return;
         }
+        self.choose_routes(node);
+        self.review_health(node);
         if self.setup.has_lone_fault {
             self.check_healing(node);
         }

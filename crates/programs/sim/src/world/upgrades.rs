@@ -1,24 +1,15 @@
 //! Upgrades nodes from the previous protocol one by one, and then raises the cluster's.
 
-use std::time::Duration;
-
 use everspan_meta::Change;
 use everspan_types::wire::PROTOCOL;
 
 use super::Simulation;
-use crate::{sched::BEGIN, setup::OLDEST_PROTOCOL};
-
-/// Covers the time until the next look, and clocks that are ahead.
-const MARGIN: Duration = Duration::from_secs(5);
+use crate::sched::BEGIN;
 
 impl Simulation {
     /// Restarts the next old node when its time has come. Once none is left, the meta group records the protocol.
     pub(super) fn upgrade(&mut self) {
         let Some(duration) = self.setup.upgrade else { return };
-        // The checks make no exceptions for later protocols.
-        if self.setup.old_protocol == OLDEST_PROTOCOL && !self.is_upgraded() {
-            self.record.old_protocol_until = Some(self.record.clock(self.sched.now) + MARGIN);
-        }
         if let Some(&node) = self.record.old_nodes.first() {
             if self.is_winding_down
                 || self.sched.now >= BEGIN + duration * node as u32 / self.setup.nodes

@@ -85,7 +85,7 @@ impl AdminService {
     /// Waits until the store has the retention of an archive, or the archive has a problem.
     async fn await_stored_retention(&self, namespace: NamespaceId) -> Option<()> {
         let meta = &self.placement.meta;
-        while meta.knows_erasures() {
+        loop {
             let changed = meta.changed();
             let archive = meta.snapshot().archives.get(&namespace).cloned()?;
             let folders = self.frontend.archive_stores().folders(&archive).ok()?;

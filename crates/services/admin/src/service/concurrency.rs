@@ -142,8 +142,8 @@ pub(super) async fn list(
         };
         Ok(admin::ConcurrencyLimitList {
             limits,
-            supports_rates: service.placement.meta.supports_rate_limits(),
-            supports_several_rates: service.placement.meta.supports_several_rates(),
+            supports_rates: true,
+            supports_several_rates: true,
             replaced_runs: counted.map(|(count, _)| count),
             is_replaced_runs_cut_off: counted.is_some_and(|(_, is_complete)| !is_complete),
         })
@@ -361,7 +361,7 @@ fn action(r: &admin::SetConcurrencyLimitRequest) -> Result<ConcurrencyAction> {
             "the request sets none of `places` (the number of permits), `overrides`, `rate` and `keep_newest`",
         ));
     }
-    Ok(settings.into())
+    Ok(ConcurrencyAction::Change(settings))
 }
 
 /// Each key with its new value, or with none if it loses its override.

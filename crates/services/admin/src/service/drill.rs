@@ -10,7 +10,7 @@ use everspan_chaos::{
     CallTotals, Drill, DrillKind, DrillPeerRequest, DrillPeerResponse, is_whole, reason_to_end,
 };
 use everspan_peers::Peers;
-use everspan_types::{Error, Result, wire::SLOW_NODES};
+use everspan_types::{Error, Result};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -57,10 +57,6 @@ fn drill_from_request(
         DrillAction::StepBack => DrillKind::StepBack,
         DrillAction::CutOff => DrillKind::CutOff,
         DrillAction::Stop => DrillKind::Stop,
-        _ if peers.protocol() < SLOW_NODES => {
-            let what = "some nodes run an earlier release, which does not support this drill";
-            return Err(Error::FailedPrecondition(what.into()));
-        }
         DrillAction::CutLink => DrillKind::CutLink(peers.me()),
         DrillAction::SlowDisk => DrillKind::SlowDisk,
         DrillAction::Lossy => DrillKind::Lossy,
@@ -165,19 +161,12 @@ impl DrillWatch {
         let mut silent: BTreeMap<u64, u32> = BTreeMap::new();
         let mut ended_because = String::new();
         let mut suffered = None;
-        let request = match self.service.placement.peers.protocol() >= SLOW_NODES {
-            true => DrillPeerRequest::Measure(self.drill.id),
-            false => DrillPeerRequest::Describe(self.drill.id),
-        };
+        let request = DrillPeerRequest::Measure(self.drill.id);
         loop {
             sleep(POLL_INTERVAL).await;
             let mut is_over = Instant::now() >= until;
             for node in self.serving_nodes() {
                 match self.service.drills.request(node, request.clone()).await {
-                    DrillPeerResponse::On(totals) => {
-                        calls.insert(node, totals);
-                        silent.remove(&node);
-                    }
                     DrillPeerResponse::Measured(totals, time) => {
                         suffered = suffered.max(Some(time));
                         calls.insert(node, totals);
@@ -187,7 +176,9 @@ impl DrillWatch {
                         ended_because = "it was stopped by another request".into();
                         is_over = true;
                     }
-                    DrillPeerResponse::Over | DrillPeerResponse::Done => {}
+                    DrillPeerResponse::Over
+                    | DrillPeerResponse::Done
+                    | DrillPeerResponse::On(_) => {}
                     DrillPeerResponse::Refused(_) => *silent.entry(node).or_default() += 1,
                 }
             }

@@ -9,7 +9,7 @@ use everspan_admin_api::{
 };
 use everspan_execution::{import, schedule::ScheduleStep, state::import::ImportStage};
 use everspan_shard::{ImportCall, ImportProgress, ImportStep, StandaloneRows};
-use everspan_types::{Error, NamespaceId, Result, RunId, wire};
+use everspan_types::{Error, NamespaceId, Result, RunId};
 
 use super::AdminService;
 
@@ -102,7 +102,7 @@ pub(super) async fn check_run_ids(
         )));
     };
     let placement = &service.placement;
-    let are_free = request.checks_shards && placement.peers.protocol() >= wire::CACHE_EVICTIONS;
+    let are_free = request.checks_shards;
     let mut checked = CheckedRunIds { are_free, ..CheckedRunIds::default() };
     for text in request.run_ids {
         let run_id = run_id(&text)?;
@@ -135,11 +135,6 @@ pub(super) async fn check_run_ids(
 /// `NOT_FOUND` for an unknown namespace, `FAILED_PRECONDITION` for an erased run, and those of the run's shard.
 pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> Result<ImportedRun> {
     let placement = &service.placement;
-    if placement.peers.protocol() < wire::IMPORTS {
-        return Err(Error::FailedPrecondition(
-            "runs can be imported once all nodes of the cluster have this release".into(),
-        ));
-    }
     placement.meta.snapshot().refusal().map_or(Ok(()), Err)?;
     let ImportRunRequest { namespace, workflow_id, run_id: run, source, step, is_replaced } =
         request;
@@ -156,17 +151,10 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
         source,
     };
     let step = match step_from_request(step)? {
-        ImportStep::Keep
-            if is_replaced && placement.peers.protocol() >= wire::COMPLETED_RETENTION =>
-        {
-            ImportStep::KeepReplaced
-        }
+        ImportStep::Keep if is_replaced => ImportStep::KeepReplaced,
         step => step,
     };
     let call = ImportCall { run, step };
-    if matches!(call.step, ImportStep::Standalone(_)) {
-        check_copies_standalones(service)?;
-    }
     let copy_of = call.run.source.is_empty().then_some(call.run.workflow_id.as_str());
     if call.step.creates_run() && is_erased(service, known.id, call.run.run_id, copy_of).await {
         let what = "the run was erased from this namespace: delete it at its source too";
@@ -175,22 +163,11 @@ pub(super) async fn step(service: &AdminService, request: ImportRunRequest) -> R
     placement.shards.import(call).await.map(|progress| imported_run(&progress))
 }
 
-fn check_copies_standalones(service: &AdminService) -> Result<()> {
-    if service.placement.peers.protocol() < wire::STANDALONE_IMPORTS {
-        let what = "standalone executions can be copied once all nodes have this release";
-        return Err(Error::FailedPrecondition(what.into()));
-    }
-    Ok(())
-}
-
 /// Reads a standalone execution.
 pub(super) async fn export(
     service: &AdminService,
     request: ExportStandaloneRequest,
 ) -> Result<ExportedStandalone> {
-    if !service.placement.peers.is_alone() {
-        check_copies_standalones(service)?;
-    }
     let known = service.placement.meta.snapshot().namespace(&request.namespace)?;
     let run = import::ImportedRun {
         namespace: known.id,
@@ -209,16 +186,11 @@ pub(super) async fn export(
 /// Does the step of a schedule.
 ///
 /// # Errors
-/// `FAILED_PRECONDITION` until all nodes know such steps, and those of [`everspan_gateway::Frontend::import_schedule`].
+/// Those of [`everspan_gateway::Frontend::import_schedule`].
 pub(super) async fn schedule_step(
     service: &AdminService,
     request: ImportScheduleRequest,
 ) -> Result<ImportedSchedule> {
-    if service.placement.peers.protocol() < wire::SCHEDULE_IMPORTS {
-        return Err(Error::FailedPrecondition(
-            "schedules can be imported once all nodes of the cluster have this release".into(),
-        ));
-    }
     let ImportScheduleRequest { namespace, schedule_id, step } = request;
     let step = ScheduleStep::from_bytes(&step)
         .map_err(|error| Error::invalid(format!("cannot decode the import step: {error}")))?;

@@ -57,7 +57,6 @@ impl Frontend {
         mut r: api::StartActivityExecutionRequest,
     ) -> Result<api::StartActivityExecutionResponse> {
         let namespace = self.namespace_for_start(&r.namespace)?;
-        self.check_has(StandaloneKind::Activity)?;
         self.check_activity_start(&mut r, &namespace)?;
         if r.activity_id == UNDO_LEASE_ID {
             cx.who.check(Needs::Admin, None)?;
@@ -67,7 +66,7 @@ impl Frontend {
         if r.request_eager_execution {
             let name = r.task_queue.as_ref().map(|queue| queue.name.clone()).unwrap_or_default();
             let queue = QueueKey { namespace: namespace.id, kind: TaskKind::Activity, name };
-            r.request_eager_execution = self.records_callers() && self.may_skip_queue(&queue);
+            r.request_eager_execution = self.may_skip_queue(&queue);
         }
         let mut response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
         if let Some(task) = &mut response.eager_activity_task {
@@ -126,7 +125,7 @@ impl Frontend {
         if let Some(attributes) = &mut r.search_attributes {
             validate::search_attributes(attributes, namespace)?;
         }
-        self.standalone_callback_rules().check_standalone(&mut r.completion_callbacks)?;
+        self.callback_rules().check_start(&mut r.completion_callbacks)?;
         validate::links_beside(&r.links, &r.completion_callbacks)?;
         if let Some(options) = &r.on_conflict_options {
             let refuse = |why: &str| Err(Error::invalid(format!("on_conflict_options: {why}")));

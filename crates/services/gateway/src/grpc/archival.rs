@@ -12,9 +12,7 @@ use everspan_proto::{
 };
 use everspan_shard::RunName;
 use everspan_types::{
-    Error, NamespaceId, Result, RunId,
-    retention::{COMPLETED_KEY, CONFIRMED_FEATURE},
-    size_limits::SizeOverrides,
+    Error, NamespaceId, Result, RunId, retention::CONFIRMED_FEATURE, size_limits::SizeOverrides,
 };
 use uuid::Uuid;
 
@@ -165,7 +163,6 @@ impl Frontend {
             (r.visibility_archival_state, &r.visibility_archival_uri),
         )?;
         let (meta, max) = (&self.inner.meta, self.limits().namespaces_max);
-        meta.check_completed_retention(r.data.get(COMPLETED_KEY))?;
         let Some(archival) = self.new_archive(archival).await? else {
             return meta.register(&r, max).await;
         };
@@ -180,8 +177,6 @@ impl Frontend {
         r: &api::UpdateNamespaceRequest,
     ) -> Result<api::UpdateNamespaceResponse> {
         let meta = &self.inner.meta;
-        let entry = r.update_info.as_ref().and_then(|info| info.data.get(COMPLETED_KEY));
-        meta.check_completed_retention(entry)?;
         let archival = r.config.as_ref().map(|config| {
             ArchivalRequest::new(
                 (config.history_archival_state, &config.history_archival_uri),

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use everspan_execution::{standalone::StandaloneKind, state::priority};
 use everspan_meta::{BatchJob, BatchName, BatchOrder, BatchState, Namespace};
 use everspan_proto::{
     batch::BatchOperationInfo,
@@ -11,10 +10,7 @@ use everspan_proto::{
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
 use everspan_rpcs::batch;
-use everspan_types::{
-    Error, Result, Time,
-    wire::{OPERATION_BATCHES, PRINCIPALS},
-};
+use everspan_types::{Error, Result, Time};
 use everspan_visibility::Query;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -102,15 +98,6 @@ fn check_batch_query(
 }
 
 impl Frontend {
-    /// True if every node can run a job for executions of this type.
-    pub(super) fn has_batches_of(&self, kind: ExecutionType) -> bool {
-        match kind {
-            ExecutionType::Activity => self.has(StandaloneKind::Activity),
-            ExecutionType::NexusOperation => self.peers().may_send(OPERATION_BATCHES),
-            ExecutionType::Workflow | ExecutionType::Unspecified => true,
-        }
-    }
-
     pub(crate) async fn start_batch_operation(
         &self,
         cx: CallContext,
@@ -118,7 +105,7 @@ impl Frontend {
     ) -> Result<api::StartBatchOperationResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let kind = batch::execution_type(&r);
-        crate::batch::check(&r, self.has_batches_of(kind))?;
+        crate::batch::check(&r)?;
         // Otherwise the job would fail for each execution.
         match &r.operation {
             Some(Operation::CancelNexusOperationsOperation(o)) => {
@@ -136,16 +123,7 @@ impl Frontend {
             // Parse the client's filter first, so that error positions are right. Then parse the filter that is
             // used.
             let query = check_batch_query(self, &namespace, &r.visibility_query, kind)?;
-            // An older node would fail the job.
-            let is_known = self.peers().may_send(PRINCIPALS);
-            let is_unknown = |name: &&str| !is_known && priority::ATTRIBUTES.contains(name);
-            if let Some(name) = query.names().into_iter().find(is_unknown) {
-                return Err(Error::invalid(format!(
-                    "invalid visibility query: {name} is not supported in batch operations until all nodes run \
-                     this release"
-                )));
-            }
-            // The job may run much later, and on a node that does not know NOW().
+            // The job may run much later.
             if let Some(absolute) = query.absolute_text(&r.visibility_query) {
                 r.visibility_query = absolute;
             }
@@ -155,8 +133,7 @@ impl Frontend {
         self.check_blob(&r.namespace, Some(&r))?;
         let name = BatchName { namespace: namespace.id, job_id: r.job_id.clone() };
         // The version of the ID records that the job follows chains: see `follows_chains` in the crate `jobs`.
-        let follows_chains = self.peers().protocol() >= everspan_types::wire::REQUEST_INDEX;
-        let id = if follows_chains { Uuid::now_v7() } else { Uuid::new_v4() };
+        let id = Uuid::now_v7();
         let order = BatchOrder { id, start_time: cx.now, request: Box::new(r) };
         let creator = self.principal(&cx).as_deref().cloned();
         self.meta().start_batch(name, order, self.limits().batches_max, creator).await?;

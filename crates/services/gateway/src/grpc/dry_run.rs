@@ -4,7 +4,6 @@ use everspan_proto::{operatorservice as operator, workflowservice as api};
 use everspan_rpcs::CallerIdentity;
 use everspan_types::{
     Error, Result,
-    retention::COMPLETED_KEY,
     rpc::{Request, Rpc},
 };
 use prost::Message;
@@ -55,13 +54,10 @@ impl Frontend {
         match CHECKED.iter().find(|rpc| rpc.path == path).map(|rpc| rpc.name) {
             Some("RegisterNamespace") => {
                 let r = api::RegisterNamespaceRequest { namespace, ..decode_planned(request)? };
-                meta.check_completed_retention(r.data.get(COMPLETED_KEY))?;
                 meta.register(&r, self.limits().namespaces_max).await
             }
             Some("UpdateNamespace") => {
                 let r = api::UpdateNamespaceRequest { namespace, ..decode_planned(request)? };
-                let entry = r.update_info.as_ref().and_then(|info| info.data.get(COMPLETED_KEY));
-                meta.check_completed_retention(entry)?;
                 meta.update(&r, None, Default::default()).await.map(drop)
             }
             Some("AddSearchAttributes") => {

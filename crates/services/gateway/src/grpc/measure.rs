@@ -75,7 +75,6 @@ impl Frontend {
         loop {
             let (leads, asked) = (rounds.tick().await, unskipped_time());
             let answers = match leads {
-                // While nodes of earlier releases are there, this fails, and brokers report their queues.
                 true => self.shards().backlogs(None).await.ok(),
                 false => None,
             };

@@ -2,10 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everspan_execution::{convert::checked_duration, standalone::StandaloneKind};
+use everspan_execution::convert::checked_duration;
 use everspan_meta::{AttributeTypes, CLUSTER, Namespace};
 use everspan_proto::{
-    enums::{ExecutionType, IndexedValueType},
+    enums::IndexedValueType,
     namespace::{NamespaceInfo, namespace_info},
     operatorservice as operator, workflowservice as api,
 };
@@ -70,16 +70,14 @@ impl Frontend {
             ),
         });
         if let Some(capabilities) = &mut info.capabilities {
-            let has_activities = self.has(StandaloneKind::Activity);
-            capabilities.standalone_activities = has_activities;
-            capabilities.standalone_activity_start_delay = has_activities;
-            capabilities.standalone_activity_operator_commands = has_activities;
-            capabilities.standalone_activity_batch_operations = has_activities;
-            capabilities.standalone_nexus_operation = self.has(StandaloneKind::Operation);
-            capabilities.standalone_nexus_operation_batch_operations =
-                self.has_batches_of(ExecutionType::NexusOperation);
-            capabilities.workflow_task_completion_pagination = self.takes_pages();
-            capabilities.workflow_update_callbacks = self.has_outbound();
+            capabilities.standalone_activities = true;
+            capabilities.standalone_activity_start_delay = true;
+            capabilities.standalone_activity_operator_commands = true;
+            capabilities.standalone_activity_batch_operations = true;
+            capabilities.standalone_nexus_operation = true;
+            capabilities.standalone_nexus_operation_batch_operations = true;
+            capabilities.workflow_task_completion_pagination = true;
+            capabilities.workflow_update_callbacks = true;
             capabilities.worker_commands = self.sends_worker_commands();
         }
     }

@@ -112,13 +112,6 @@ impl Frontend {
                 if !issues.is_empty() {
                     return refused(issues);
                 }
-                if !self.has_outbound() {
-                    return Err(Error::FailedPrecondition(
-                        "external targets are available once all nodes of the cluster run a release that \
-                         has them"
-                            .into(),
-                    ));
-                }
                 let (name, description) = (spec.name, spec.description);
                 let (namespace, queue) = (OWN_NAMESPACE, external.url);
                 return Ok(EndpointSpec { name, description, namespace, queue });

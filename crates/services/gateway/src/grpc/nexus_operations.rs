@@ -44,7 +44,6 @@ impl Frontend {
         mut r: api::StartNexusOperationExecutionRequest,
     ) -> Result<api::StartNexusOperationExecutionResponse> {
         let namespace = self.namespace_for_start(&r.namespace)?;
-        self.check_has(StandaloneKind::Operation)?;
         self.check_operation_start(&mut r, &namespace)?;
         self.check_endpoint(&cx.who, &r.namespace, &r.endpoint)?;
         if self.meta().snapshot().endpoint_named(&r.endpoint).is_none() {
@@ -91,7 +90,7 @@ impl Frontend {
                 return Err(Error::invalid(what));
             }
         }
-        self.standalone_callback_rules().check_standalone(&mut r.completion_callbacks)?;
+        self.callback_rules().check_start(&mut r.completion_callbacks)?;
         validate::links_beside(&r.links, &r.completion_callbacks)
     }
 

@@ -8,10 +8,7 @@ use everspan_proto::{
     workflowservice::{self as api},
 };
 use everspan_shard::call::ShardCall;
-use everspan_types::{
-    Error, Result,
-    retry_now::{self, RetryScope},
-};
+use everspan_types::{Error, Result, retry_now::RetryScope};
 use prost_reflect::{Kind, MessageDescriptor};
 use uuid::Uuid;
 
@@ -221,11 +218,7 @@ impl Frontend {
         self.check_time_skipping_of(r.workflow_execution_options.as_mut())?;
         let namespace = self.namespace(&r.namespace)?;
         check_run_id(r.workflow_execution.as_ref().map_or("", |e| e.run_id.as_str()))?;
-        let response = self.send_request(&cx, &namespace, &workflow_id, r).await?;
-        if is_retry && retry_now::is_retried(&response).is_none() {
-            return Err(Error::FailedPrecondition(retry_now::UNSUPPORTED.into()));
-        }
-        Ok(response)
+        self.send_request(&cx, &namespace, &workflow_id, r).await
     }
 
     pub(crate) async fn pause_workflow_execution(

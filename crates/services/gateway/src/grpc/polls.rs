@@ -16,8 +16,7 @@ use everspan_proto::{
     workflowservice as api,
 };
 use everspan_types::{
-    Error, PolledWorkflowTask, Poller, QueueKey, Result, Sdk, StartedTask, TaskKind, Version,
-    wire::{QUEUE_LISTS, VERSIONS, WORKER_COMMANDS, WORKER_SDKS},
+    Error, PolledWorkflowTask, Poller, QueueKey, Result, StartedTask, TaskKind, Version,
     worker_instance::WorkerInstance,
 };
 use uuid::Uuid;
@@ -75,9 +74,7 @@ impl Frontend {
     /// True if workers get commands. They do not if the limit on names leaves no room for their control queues.
     pub(super) fn sends_worker_commands(&self) -> bool {
         let limits = self.limits();
-        limits.worker_commands
-            && limits.id_length_max >= CONTROL_QUEUE_LENGTH
-            && self.peers().may_send(WORKER_COMMANDS)
+        limits.worker_commands && limits.id_length_max >= CONTROL_QUEUE_LENGTH
     }
 
     /// Checks the control queue that a worker names. Empty if workers get no commands.
@@ -107,10 +104,8 @@ impl Frontend {
         let mut key = QueueKey { namespace: namespace.id, kind, name };
         self.record_stated_rate(&key, poller.tasks_per_second_max);
         let is_sticky = queue.is_some_and(|queue| queue.kind() == TaskQueueKind::Sticky);
-        // Versioned workers have task queues of their own, once every node supports them.
-        if let Some(version) = Version::of_worker(poller.deployment_options.as_ref())
-            && self.inner.peers.protocol() >= VERSIONS
-        {
+        // Versioned workers have task queues of their own.
+        if let Some(version) = Version::of_worker(poller.deployment_options.as_ref()) {
             validate::version(&version, self.limits())?;
             if is_sticky && queue.is_some_and(|queue| queue.normal_name.is_empty()) {
                 return Err(Error::invalid(
@@ -142,8 +137,6 @@ impl Frontend {
         {
             poller.worker_instance_key = connection.instance_key();
         }
-        let peers = &self.inner.peers;
-        let is_sticky = is_sticky && peers.may_send(QUEUE_LISTS);
         let principal = self.principal(cx);
         let (queue, response) = (key.name.clone(), cx.response_id());
         let poller = Poller { request_id, queue, is_sticky, principal, response, ..poller };
@@ -190,15 +183,13 @@ impl Frontend {
         refuse_sessions(r.session_options.as_ref())?;
         #[allow(deprecated)]
         let worker_version = stamp(r.worker_version_capabilities.as_ref());
-        let peers = &self.inner.peers;
-        let knows_sdks = peers.may_send(WORKER_SDKS);
         let poller = Poller {
             identity: r.identity,
             worker_version,
             worker_instance_key: r.worker_instance_key,
             deployment_options: r.deployment_options,
             tasks_per_second_max: r.task_queue_metadata.and_then(|m| m.max_tasks_per_second),
-            sdk: if knows_sdks { cx.client.sdk() } else { Sdk::default() },
+            sdk: cx.client.sdk(),
             control_queue: self.control_queue(r.worker_control_task_queue)?,
             ..Poller::default()
         };

@@ -7,7 +7,7 @@ use everspan_proto::{
     workflowservice::{self as api, trigger_workflow_rule_request::Rule as Triggered},
 };
 use everspan_rpcs::batch;
-use everspan_types::{Error, Result, wire::RULE_JOBS};
+use everspan_types::{Error, Result};
 use everspan_visibility::RuleQuery;
 use uuid::Uuid;
 
@@ -31,10 +31,6 @@ impl Frontend {
             return Err(Error::invalid("Rule Specification is not set."));
         };
         self.check_rule_id(&spec.id)?;
-        if r.force_scan && !self.peers().may_send(RULE_JOBS) {
-            let what = "a node of this cluster runs a release without force_scan";
-            return Err(Error::Unimplemented(what.into()));
-        }
         check_spec(&spec)?;
         let api::CreateWorkflowRuleRequest {
             request_id, identity, description, force_scan, ..

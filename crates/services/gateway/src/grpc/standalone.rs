@@ -9,47 +9,14 @@ use everspan_proto::{
     workflowservice::CountWorkflowExecutionsResponse,
 };
 use everspan_shard::call::ShardCall;
-use everspan_types::{
-    Error, Result, Time,
-    wire::{ACTIVITIES, OPERATIONS, STANDALONE_CALLBACKS},
-};
+use everspan_types::{Error, Result, Time};
 use everspan_visibility::{AttributeType, Division, Query};
 use uuid::Uuid;
 
 use super::{CallContext, Frontend, visibility::list_time};
-use crate::{callbacks::CallbackRules, validate};
+use crate::validate;
 
 impl Frontend {
-    /// True if every node supports this kind of execution.
-    pub(crate) fn has(&self, kind: StandaloneKind) -> bool {
-        let since = match kind {
-            StandaloneKind::Activity => ACTIVITIES,
-            StandaloneKind::Operation => OPERATIONS,
-        };
-        self.inner.peers.may_send(since)
-    }
-
-    /// Refuses to start an execution while some nodes cannot read its kind.
-    pub(super) fn check_has(&self, kind: StandaloneKind) -> Result<()> {
-        if self.has(kind) {
-            return Ok(());
-        }
-        let what = match kind {
-            StandaloneKind::Activity => "activities",
-            StandaloneKind::Operation => "Nexus operations",
-        };
-        Err(Error::unavailable(format!(
-            "some nodes run a release that does not support standalone {what}"
-        )))
-    }
-
-    /// Rules for completion callbacks of executions without a workflow.
-    pub(super) fn standalone_callback_rules(&self) -> CallbackRules<'_> {
-        let peers = self.peers();
-        let is_known = peers.may_send(STANDALONE_CALLBACKS);
-        CallbackRules { is_known, ..self.callback_rules() }
-    }
-
     /// Sends a request to the shard of an execution.
     pub(super) async fn send_to_standalone<C: ShardCall>(
         &self,

@@ -19,9 +19,7 @@ use everspan_proto::{
 use everspan_rpcs::CallerIdentity;
 use everspan_shard::call::ShardCall;
 use everspan_types::{
-    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, lost_attempt,
-    rpc::Request,
-    wire::{COMPLETION_PAGES, LOST_ATTEMPTS},
+    Error, NamespaceId, QueryToken, QueueKey, Result, TaskKind, TaskToken, rpc::Request,
 };
 use tonic::Code;
 
@@ -84,23 +82,12 @@ impl Frontend {
         self.send_request(cx, &namespace, workflow_id, call).await
     }
 
-    /// True if every node supports workflow task completions in pages.
-    pub(super) fn takes_pages(&self) -> bool {
-        self.inner.peers.may_send(COMPLETION_PAGES)
-    }
-
     pub(crate) async fn respond_workflow_task_completed(
         &self,
         cx: CallContext,
         mut r: api::RespondWorkflowTaskCompletedRequest,
     ) -> Result<api::RespondWorkflowTaskCompletedResponse> {
         validate::identity(&r.identity, self.limits())?;
-        if (r.intermediate_page || r.page_number > 0) && !self.takes_pages() {
-            return Err(Error::FailedPrecondition(format!(
-                "workflow task completion pagination is disabled for this namespace {}",
-                r.namespace
-            )));
-        }
         r.worker_control_task_queue = self.control_queue(r.worker_control_task_queue)?;
         let token = task_token(&r.task_token);
         let denied = self.check_commands(&cx.who, token.as_ref().ok(), &mut r.commands)?;
@@ -383,12 +370,6 @@ impl Frontend {
         cx: CallContext,
         mut r: api::RespondActivityTaskFailedByIdRequest,
     ) -> Result<api::RespondActivityTaskFailedByIdResponse> {
-        let peers = &self.inner.peers;
-        if lost_attempt::attempt_start_time(&r).is_some() && !peers.may_send(LOST_ATTEMPTS) {
-            return Err(Error::FailedPrecondition(format!(
-                "the retry of an attempt needs protocol {LOST_ATTEMPTS} on all nodes"
-            )));
-        }
         check_retry_delay(r.failure.as_ref())?;
         let failures =
             self.cut_failure(&r.namespace, &mut r.failure, &mut r.last_heartbeat_details);

@@ -6,7 +6,7 @@ use everspan_proto::{
     workflow::{PostResetOperation, WorkflowExecutionOptions, post_reset_operation::Variant},
     workflowservice::{self as api, start_batch_operation_request::Operation},
 };
-use everspan_types::{Error, Result, wire::TIME_SKIPPING};
+use everspan_types::{Error, Result};
 
 use super::{CallContext, Frontend};
 use crate::validate;
@@ -20,10 +20,6 @@ impl Frontend {
         config: Option<&mut TimeSkippingConfig>,
     ) -> Result<()> {
         let Some(config) = config else { return Ok(()) };
-        if !self.peers().may_send(TIME_SKIPPING) {
-            let what = "time_skipping_config is unavailable until all nodes run this release";
-            return Err(Error::Unimplemented(what.into()));
-        }
         let skips = i32::try_from(self.limits().time_skips_default).unwrap_or(i32::MAX);
         complete(config, skips)
     }

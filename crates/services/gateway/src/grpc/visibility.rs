@@ -7,11 +7,7 @@ use everspan_clock::now;
 use everspan_execution::state::import::{INACTIVE_COPY, MODE_ATTRIBUTE};
 use everspan_meta::Namespace;
 use everspan_proto::{workflow::WorkflowExecutionInfo, workflowservice as api};
-use everspan_types::{
-    Error, Result, Time, failure,
-    filter::ListOrder,
-    wire::{GROUPED_COUNTS, SORTED_LISTS},
-};
+use everspan_types::{Error, Result, Time, failure};
 use everspan_visibility::{
     AttributeType, PageToken, Query, Record, closed_query, count_response, open_query,
 };
@@ -87,25 +83,19 @@ impl Frontend {
     /// Counts runs over all shards.
     ///
     /// # Errors
-    /// `UNIMPLEMENTED` for groups that some nodes do not know.
+    /// `UNAVAILABLE` if a shard has no leader.
     pub(super) async fn count_runs(
         &self,
         namespace: &Namespace,
         query: Query,
     ) -> Result<api::CountWorkflowExecutionsResponse> {
-        let peers = self.peers();
-        if query.groups_by_keyword() && !peers.may_send(GROUPED_COUNTS) {
-            let why = "counts group only by ExecutionStatus until all nodes run this release";
-            return Err(Error::Unimplemented(why.into()));
-        }
         Ok(count_response(self.inner.shards.count(namespace.id, Arc::new(query)).await?))
     }
 
     /// Lists a page of runs. Also returns the next page token, which is empty at the end.
     ///
     /// # Errors
-    /// `DEADLINE_EXCEEDED` if the search reaches neither a match nor the end of the list in time. `UNIMPLEMENTED` for
-    /// `ORDER BY` while some nodes cannot sort.
+    /// `DEADLINE_EXCEEDED` if the search reaches neither a match nor the end of the list in time.
     pub(crate) async fn page(
         &self,
         cx: &CallContext,
@@ -114,10 +104,6 @@ impl Frontend {
         size: i32,
         token: &[u8],
     ) -> Result<(Vec<WorkflowExecutionInfo>, Bytes)> {
-        if query.order() != ListOrder::Default && !self.peers().may_send(SORTED_LISTS) {
-            let why = "lists do not support ORDER BY until all nodes run release 0.6 or later";
-            return Err(Error::Unimplemented(why.into()));
-        }
         let max = self.limits().visibility_page_max;
         let size = usize::try_from(size).ok().filter(|n| *n > 0).unwrap_or(max).min(max);
         let (checksum, now) = (query.checksum(), query.now());

@@ -93,9 +93,6 @@ pub(crate) fn of_backup(status: &BackupStatus) -> BackupFinding {
             finding(Mark::Works, backup(" is uploading snapshots of the shards"), "")
         }
         (_, "starting") => finding(Mark::Works, backup(" is starting"), ""),
-        (_, "waiting-for-upgrade") => {
-            finding(Mark::Waits, backup(" is waiting for the upgrade of all nodes"), "")
-        }
         // The coordinator runs a later release.
         (_, state) => {
             let mark = (!status.is_healthy).then_some(Mark::Stuck);

@@ -50,11 +50,11 @@ pub(super) fn hand_over(
 ) -> HttpResponse {
     let (nodes, is_secure) = (&visit.site.options.nodes, visit.is_secure);
     let is_renewal = matches!(destination, HandoverTarget::Repeat(_));
-    let session = if nodes.are_current() { session.without_oversized_identity() } else { session };
+    let session = session.without_oversized_identity();
     let values = if is_renewal { session.renew(is_secure) } else { session.begin(is_secure) };
     let steps = handover::steps(values.clone(), destination.clone());
     let first = match steps.as_slice() {
-        [first, _, ..] if nodes.are_current() => first.cookies.clone(),
+        [first, _, ..] => first.cookies.clone(),
         _ => return answer::with_cookies(arrive(visit, destination), values.concat()),
     };
     let (node, secret) = nodes.keep(steps);

@@ -182,7 +182,7 @@ fn draw_traffic(traffic: Traffic, tab: TopTab) -> Html {
     html! {
         div #traffic {
             @for node in missing_nodes {
-                section { p.soft { "Not counted: node " (node) ", which is down or runs an earlier release" } }
+                section { p.soft { "Not counted: node " (node) ", which does not respond" } }
             }
             @if namespaces.is_empty() {
                 section.note {

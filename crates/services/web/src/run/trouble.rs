@@ -286,7 +286,7 @@ pub(crate) fn troubles(
     let attributes =
         run.workflow_execution_info.as_ref().and_then(|i| i.search_attributes.as_ref());
     let has_problems = attributes.is_some_and(|all| all.indexed_fields.contains_key(PROBLEMS));
-    // There are no verdicts while nodes of earlier releases are there.
+    // There are no verdicts if their call has failed.
     if let Some(code) = code.filter(|_| has_problems && verdicts.is_empty()) {
         let blocker = Blocker::Code(failure::headline(code), failure::whole(code));
         found.push(Trouble { blocker, since: now, is_stuck: false });

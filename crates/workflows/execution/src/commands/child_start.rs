@@ -12,7 +12,7 @@ use everspan_proto::{
     sdk::UserMetadata,
     workflowservice::StartWorkflowExecutionRequest,
 };
-use everspan_types::{Error, NamespaceId, QueueKey, TaskKind, merge_priority, wire::ANCESTRIES};
+use everspan_types::{Error, NamespaceId, QueueKey, TaskKind, merge_priority};
 
 use super::{
     CommandContext, CommandEffects, CommandError, address_namespace, check_count, check_memo,
@@ -119,9 +119,7 @@ impl Transaction<'_> {
             workflow_id: info.workflow_id.clone(),
             run_id: info.run_id.to_string(),
         });
-        let has_ancestry = info.parent.is_some()
-            && self.ctx.protocol >= ANCESTRIES
-            && !self.state.is_foreign(event_id);
+        let has_ancestry = info.parent.is_some() && !self.state.is_foreign(event_id);
         let body = match time_skipping {
             _ if has_ancestry => {
                 let (inherited, ancestry) = (Box::new(inherited), self.state.ancestry_of_child());

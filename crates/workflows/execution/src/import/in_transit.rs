@@ -47,7 +47,6 @@ impl State {
             limits,
             retention: Retention::default(),
             principal: None,
-            indexes_priority: false,
             protocol: everspan_types::wire::PROTOCOL_OLDEST,
             concurrency,
             endpoints,

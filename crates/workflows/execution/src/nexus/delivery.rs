@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     convert::truncate_failure,
-    endpoints::{Endpoint, EndpointQuery},
+    endpoints::Endpoint,
     state::{State, nexus::Phase},
     transaction::{TaskChange, Transaction, delivery_task, is_same_poll, start_stamp, url_of},
 };
@@ -53,11 +53,8 @@ impl Transaction<'_> {
     /// Offers a callback request to the server's workers.
     pub(super) fn offer_delivery(&mut self, n: u64) {
         let since = self.wall_clock();
-        let mut endpoint = self.ctx.endpoints.find(EndpointQuery::Callbacks);
-        if let Some(endpoint) = &mut endpoint {
-            endpoint.id = target_of(self.state, n).unwrap_or_default();
-        }
-        let endpoint = endpoint.unwrap_or_else(callbacks_endpoint);
+        let id = target_of(self.state, n).unwrap_or_default();
+        let endpoint = Endpoint { id, ..callbacks_endpoint() };
         let Some(delivery) = self.state.deliveries.get_mut(&n) else { return };
         delivery.stamp += 1;
         delivery.request.phase = Phase::Offered { since, until: Time::MAX, endpoint };

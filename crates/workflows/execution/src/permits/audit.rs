@@ -1,6 +1,6 @@
 //! The run's side of a permit audit, which checks that a concurrency limit and its runs agree on who holds a permit.
 
-use everspan_types::{concurrency::KnownLimits, wire::PERMIT_AUDITS};
+use everspan_types::concurrency::KnownLimits;
 
 use crate::{
     gate::{GateCall, GateId, PermitId},
@@ -23,8 +23,6 @@ impl Transaction<'_> {
     /// Handles an audit ([`crate::message::Body::CheckPermit`]) of one of the run's concurrency-limit permits: the
     /// change reports the permit's state again. After a data loss, a pending request also starts over.
     pub fn check_permit(&mut self, gate: &GateId, number: u64, is_after_loss: bool) {
-        // The gate's node may have learned first that all nodes speak it.
-        self.ctx.protocol = self.ctx.protocol.max(PERMIT_AUDITS);
         let has_rate = matches!(self.ctx.concurrency, KnownLimits::Some(all)
             if all.limits.get(&gate.limit).is_some_and(|limit| !limit.rates_of(&gate.key).is_empty()));
         if let Some(own) = self.state.permits.get_mut(&Permit::owner(number)) {

@@ -12,7 +12,6 @@ use everspan_proto::{
 use everspan_types::{
     Result,
     concurrency::{ConcurrencyScope, GateName, KnownLimits, LimitStatus},
-    wire::REPLACED_RETENTION,
 };
 
 use super::plan;
@@ -60,7 +59,7 @@ impl State {
     }
 
     /// True if a debouncing limit has replaced this run with a newer one. Always false for runs replaced before
-    /// protocol version [`REPLACED_RETENTION`].
+    /// release 0.7.0.
     #[must_use]
     pub fn is_replaced(&self) -> bool {
         self.info.search_attributes.indexed_fields.contains_key(REPLACED_BY)
@@ -154,10 +153,8 @@ impl Transaction<'_> {
             identity: IDENTITY.to_owned(),
             ..Default::default()
         })?;
-        if self.ctx.protocol >= REPLACED_RETENTION {
-            let attributes = &mut self.state.info.search_attributes.indexed_fields;
-            attributes.insert(REPLACED_BY.to_owned(), keyword(workflow_id));
-        }
+        let attributes = &mut self.state.info.search_attributes.indexed_fields;
+        attributes.insert(REPLACED_BY.to_owned(), keyword(workflow_id));
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Concurrency-limit permits among related runs. A run passes its permits on to the next run of its workflow.
 //!
-//! Before [`everspan_types::wire::PROVISIONAL_PERMITS`], it also shares them with all of its descendants. Its first
-//! change under that protocol ends this, and the descendants claim or request permits of their own.
+//! A run that release 0.4.0 stored also shares them with all of its descendants. Its next
+//! change ends this, and the descendants claim or request permits of their own.
 
 use everspan_types::{RunId, concurrency::KnownLimits};
 

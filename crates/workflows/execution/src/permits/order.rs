@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use everspan_types::{Time, concurrency::KnownLimits, wire::PROVISIONAL_PERMITS};
+use everspan_types::{Time, concurrency::KnownLimits};
 
 use super::plan::has_started;
 use crate::{
@@ -30,7 +30,7 @@ pub fn add_tickets(ctx: Ctx<'_>, messages: &mut Vec<Message>) {
             })
         })
     };
-    if ctx.protocol < PROVISIONAL_PERMITS || messages.iter().filter(|m| is_counted(m)).count() < 2 {
+    if messages.iter().filter(|m| is_counted(m)).count() < 2 {
         return;
     }
     let mut time = ctx.now;

@@ -19,8 +19,7 @@ use crate::{
     },
 };
 
-/// A running activity attempt of a deleted run. Times are by the node's clock. It exists since
-/// [`everspan_types::wire::PROVISIONAL_PERMITS`], because only then do attempts keep permits after their run closes.
+/// A running activity attempt of a deleted run. Times are by the node's clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrphanedAttempt {
     pub namespace: NamespaceId,

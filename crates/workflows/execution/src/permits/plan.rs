@@ -9,7 +9,6 @@ use everspan_types::{
     Priority, QueueKey, Routing, TaskKind, Time,
     concurrency::{ConcurrencyLimits, ConcurrencyState, GateName, KnownLimits, LimitStatus},
     encode,
-    wire::{KEPT_STARTS, PROVISIONAL_PERMITS},
 };
 
 use crate::{
@@ -50,10 +49,8 @@ pub(super) struct PermitPlan<'a> {
     pub(super) owner: i64,
     /// The current time, by the node's clock.
     pub(super) now: Time,
-    /// True if all nodes know [`PROVISIONAL_PERMITS`].
+    /// False for an inactive import, and in a read-only check of permits that are stored without a declaration.
     pub(super) declares: bool,
-    /// True if all nodes know [`KEPT_STARTS`].
-    pub(super) keeps_starts: bool,
     pub(super) next: Permits,
     pub(super) calls: Vec<(GateId, GateCall)>,
 }
@@ -74,8 +71,7 @@ impl<'a> PermitPlan<'a> {
     ) -> Option<Self> {
         let own = state.permits.get(&owner);
         let stage = stage(state, owner);
-        let declares = change.is_some_and(|ctx| ctx.protocol >= PROVISIONAL_PERMITS)
-            || own.is_some_and(Permits::is_declared);
+        let declares = change.is_some() || own.is_some_and(Permits::is_declared);
         let is_settled = match stage {
             Stage::Idle => own.is_none(),
             Stage::Due { .. } => false,
@@ -95,8 +91,7 @@ impl<'a> PermitPlan<'a> {
             return None;
         }
         let next = own.cloned().unwrap_or_default();
-        let keeps_starts = change.is_some_and(|ctx| ctx.protocol >= KEPT_STARTS);
-        let mut plan = Self { state, owner, now, declares, keeps_starts, next, calls: Vec::new() };
+        let mut plan = Self { state, owner, now, declares, next, calls: Vec::new() };
         let limits = match limits {
             KnownLimits::Some(limits) => Some(&**limits),
             KnownLimits::None | KnownLimits::Unknown => None,
@@ -112,15 +107,8 @@ impl<'a> PermitPlan<'a> {
         let Stage::Running { attempt } = stage_while_open(state, owner) else { return None };
         let next = Permits { attempt, ..state.permits.get(&owner).cloned().unwrap_or_default() };
         let inherited = next.inherited.clone();
-        let mut plan = Self {
-            state,
-            owner,
-            now: Time::ZERO,
-            declares: false,
-            keeps_starts: false,
-            next,
-            calls: Vec::new(),
-        };
+        let mut plan =
+            Self { state, owner, now: Time::ZERO, declares: false, next, calls: Vec::new() };
         let gates = gates.into_iter().map(|GateName { limit, key, .. }| GateId { limit, key });
         plan.claim(gates.filter(|gate| !inherited.contains(gate)));
         (!plan.calls.is_empty()).then_some(plan)

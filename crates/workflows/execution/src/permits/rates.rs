@@ -17,10 +17,6 @@ use crate::{
     transaction::Transaction,
 };
 
-/// The longest rate-limit period for which queued work keeps the permits that it got from earlier limits. It applies
-/// only before protocol version [`everspan_types::wire::KEPT_STARTS`].
-const UNKEPT_PERIOD_MAX: Duration = Duration::from_secs(60);
-
 /// The shortest period among the rate limits that apply to one concurrency-limit key.
 fn period_of(gate: &GateId, limits: &ConcurrencyLimits) -> Option<Duration> {
     Some(limits.limits.get(&gate.limit)?.rates_of(&gate.key).first()?.period())
@@ -60,7 +56,7 @@ impl PermitPlan<'_> {
     /// so it is at the front of that queue.
     pub(super) fn keep_starts_after(&mut self, awaited: &GateId) {
         for Permit { gate, .. } in &self.next.permits {
-            if !self.keeps_starts || gate.rank() <= awaited.rank() {
+            if gate.rank() <= awaited.rank() {
                 self.next.reserved.remove(&gate.limit);
             }
         }
@@ -77,7 +73,7 @@ impl PermitPlan<'_> {
         &self,
         limits: Option<&ConcurrencyLimits>,
     ) -> Option<Duration> {
-        if !self.keeps_starts || self.next.permits.iter().any(Permit::is_held) {
+        if self.next.permits.iter().any(Permit::is_held) {
             return None;
         }
         let period = |permit: &Permit| limits.and_then(|all| period_of(&permit.gate, all));
@@ -102,8 +98,7 @@ impl PermitPlan<'_> {
         limits: &ConcurrencyLimits,
     ) -> Option<Duration> {
         let (period, held) = (period_of(gate, limits)?, &self.next.permits);
-        let has_missed = self.next.standing.phase == PermitPhase::Missed
-            || (!self.keeps_starts && period <= UNKEPT_PERIOD_MAX);
+        let has_missed = self.next.standing.phase == PermitPhase::Missed;
         let are_earlier = held.iter().all(|permit| permit.gate.rank() < gate.rank());
         (has_missed && are_earlier && !held.is_empty()).then_some(period + LATER_GATE_YIELD_DELAY)
     }

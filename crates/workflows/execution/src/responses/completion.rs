@@ -227,7 +227,7 @@ impl Transaction<'_> {
         info.first_task_at = None;
         info.worker_version = request.worker_version_stamp.clone();
         info.close_attempted = false;
-        let options = request.deployment_options.as_ref().filter(|_| self.ctx.routing.is_on());
+        let options = request.deployment_options.as_ref();
         let version = Version::of_worker(options);
         let is_versioned = version.is_some();
         let attributes = WorkflowTaskCompletedEventAttributes {

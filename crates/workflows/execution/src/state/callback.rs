@@ -47,8 +47,7 @@ impl CompletionCallback {
     }
 }
 
-/// Extra state of a callback that goes outside the cluster or waits for an update. Since protocol 4: see
-/// [`everspan_types::wire::OUTBOUND`].
+/// Extra state of a callback that goes outside the cluster or waits for an update.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Delivery {
     /// The update that it waits for; empty for the close of the execution.

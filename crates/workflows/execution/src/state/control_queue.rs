@@ -4,8 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tracked::Entry;
 
-/// The task queue on which the worker of an activity attempt receives cancel commands. Since
-/// [`everspan_types::wire::WORKER_COMMANDS`].
+/// The task queue on which the worker of an activity attempt receives cancel commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlQueue {
     pub name: String,

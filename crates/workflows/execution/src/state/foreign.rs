@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{State, tracked::Entry};
 
-/// A namespace other than the run's own. Since [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`].
+/// A namespace other than the run's own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForeignNamespace {
     pub id: NamespaceId,

@@ -4,7 +4,7 @@
 //! | version of the head row | content |
 //! |---|---|
 //! | 2 | all of it |
-//! | 3 | a [`RunHead`]; the row of [`RunDetails`] has the rest; since protocol 14 |
+//! | 3 | a [`RunHead`]; the row of [`RunDetails`] has the rest |
 //!
 //! Every change of a run writes its head row, but few change the details.
 

@@ -117,7 +117,7 @@ pub struct Info {
     pub wake_at: Option<Time>,
     /// Set while the run is paused.
     pub paused: Option<Pause>,
-    /// The field in which protocol versions before [`everspan_types::wire::ATTACHED_REQUESTS`] stored
+    /// The field in which releases before 0.3 stored
     /// [`State::attached_requests`](super::State::attached_requests). Empty in memory.
     pub attached_requests: BTreeMap<String, AttachedRequest>,
     /// The run that continues the workflow, if it was reset to a point of this run.

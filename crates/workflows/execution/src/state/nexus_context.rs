@@ -10,8 +10,7 @@ use crate::proto_serde;
 /// The key of the execution's own context. No update has an empty ID.
 const OWN: &str = "";
 
-/// The serialization context that a Nexus caller passed on, which SDKs use to choose the payload codec. Since protocol
-/// 13.
+/// The serialization context that a Nexus caller passed on, which SDKs use to choose the payload codec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NexusContext(#[serde(with = "proto_serde")] pub PropagatedSerializationContext);
 

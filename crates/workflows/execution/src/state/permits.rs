@@ -87,7 +87,7 @@ pub struct Permits {
 }
 
 /// The state that lets work give up its concurrency-limit permits until a worker starts it, and borrow those of
-/// ancestors. It was added in [`everspan_types::wire::PROVISIONAL_PERMITS`]. Times are by the node's clock.
+/// ancestors. Times are by the node's clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitStanding {
     pub phase: PermitPhase,
@@ -133,7 +133,7 @@ pub enum PermitPhase {
     /// No deadline is pending, but other work waits for the permits, so the next [`Self::Offered`] phase will be short.
     Hurried,
     /// The work is queued for one permit and has given up the others, but keeps their rate-limit reservations until the
-    /// deadline. This phase and the next exist since [`everspan_types::wire::KEPT_STARTS`].
+    /// deadline.
     Keeping { until: Time },
     /// No deadline is pending, but the work has given up a rate-limit reservation. The next time that it waits for a
     /// rate limit, it keeps its permits from earlier limits instead.
@@ -195,7 +195,7 @@ impl Permits {
         self.permits.iter().chain(&self.standing.yielded)
     }
 
-    /// True if these permits are managed with the `Declare` messages of [`everspan_types::wire::PROVISIONAL_PERMITS`].
+    /// True if these permits are managed with `Declare` messages.
     /// They never revert to the older `Request` and `Claim` messages.
     pub(crate) fn is_declared(&self) -> bool {
         self.standing != PermitStanding::default()

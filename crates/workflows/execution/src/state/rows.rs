@@ -1,10 +1,7 @@
 //! Encodes a run's state as rows, and decodes it.
 
 use everspan_proto::history::HistoryEvent;
-use everspan_types::{
-    EnvelopeError, decode, encode,
-    wire::{ATTACHED_REQUESTS, PRINCIPALS, PROTOCOL, SPLIT_HEADS, VERDICTS, WORKER_COMMANDS},
-};
+use everspan_types::{EnvelopeError, decode, encode};
 
 use super::{
     Activity, BufferedEvent, Info, Row, RunHead, State, StoredDetails, VERSION,
@@ -28,58 +25,46 @@ const UPDATE: u8 = 10;
 const SCHEDULE: u8 = 11;
 const NEXUS: u8 = 12;
 const CALLBACK: u8 = 13;
-/// Row type of the data that only a standalone activity has. Since protocol 4: see
-/// [`everspan_types::wire::ACTIVITIES`].
+/// Row type of the data that only a standalone activity has.
 const STANDALONE_ACTIVITY: u8 = 14;
-/// Row type of a run's worker versioning state. Since protocol 4: see [`everspan_types::wire::VERSIONS`].
+/// Row type of a run's worker versioning state.
 const VERSIONING: u8 = 15;
-/// Row type of the data that only a standalone Nexus operation has. Since protocol 4: see
-/// [`everspan_types::wire::OPERATIONS`].
+/// Row type of the data that only a standalone Nexus operation has.
 const STANDALONE_OPERATION: u8 = 16;
-/// Row type of a callback's delivery state. Since protocol 4: see [`everspan_types::wire::OUTBOUND`].
+/// Row type of a callback's delivery state.
 const DELIVERY: u8 = 17;
-/// Row type of the count and size of a run's externally stored payloads. Since protocol 4: see
-/// [`everspan_types::wire::EXTERNAL_PAYLOADS`].
+/// Row type of the count and size of a run's externally stored payloads.
 const EXTERNAL_PAYLOADS: u8 = 18;
-/// Row type of a run's time skipping state. Since protocol 5: see [`everspan_types::wire::TIME_SKIPPING`].
+/// Row type of a run's time skipping state.
 const TIME_SKIPPING: u8 = 19;
-/// Row type of the SDK of a standalone activity's last worker. Since protocol 7: see
-/// [`everspan_types::wire::WORKER_SDKS`].
+/// Row type of the SDK of a standalone activity's last worker.
 const WORKER_SDK: u8 = 20;
-/// Row type of a run's import state. Since protocol 8: see [`everspan_types::wire::IMPORTS`].
+/// Row type of a run's import state.
 const IMPORT: u8 = 21;
-/// Row type of a request that attached to the run after its start. Since protocol 8: see [`ATTACHED_REQUESTS`].
+/// Row type of a request that attached to the run after its start.
 const ATTACHED_REQUEST: u8 = 22;
-/// Row type of a `Streak`, such as a series of consecutive failures. Since protocol 11: see [`VERDICTS`]. Until then,
-/// streaks are only in memory.
+/// Row type of a `Streak`, such as a series of consecutive failures.
 const STREAK: u8 = 23;
-/// Row type of a workflow's or an activity's concurrency-limit permits. Since protocol 13: see
-/// [`everspan_types::wire::CONCURRENCY_LIMITS`]. No limit exists in earlier protocols.
+/// Row type of a workflow's or an activity's concurrency-limit permits.
 const PERMITS: u8 = 24;
-/// Row type of a Nexus caller's serialization context. Since protocol 13: see [`PRINCIPALS`].
+/// Row type of a Nexus caller's serialization context.
 const NEXUS_CONTEXT: u8 = 30;
-/// Row type of the record of a standalone activity's workers. Since protocol 13: see [`PRINCIPALS`].
+/// Row type of the record of a standalone activity's workers.
 const ACTIVITY_WORKERS: u8 = 31;
-/// Row type of the list of workers that have evicted the run from their caches. Since protocol 14: see
-/// [`everspan_types::wire::CACHE_EVICTIONS`]. The shard reads and writes it.
+/// Row type of the list of workers that have evicted the run from their caches. The shard reads and writes it.
 const CLEAN_CACHES: u8 = 32;
-/// Row type of a cross-namespace command's target namespace. Since protocol 14: see
-/// [`everspan_types::wire::CROSS_NAMESPACE_COMMANDS`]. Earlier protocols reject such commands.
+/// Row type of a cross-namespace command's target namespace.
 const FOREIGN: u8 = 40;
-/// Row type of the task queue on which an activity's worker receives cancel commands. Since protocol 14: see
-/// [`WORKER_COMMANDS`].
+/// Row type of the task queue on which an activity's worker receives cancel commands.
 const CONTROL_QUEUE: u8 = 41;
-/// Row type of a run's list of ancestors. Since protocol 14: see [`everspan_types::wire::ANCESTRIES`]. In earlier
-/// protocols, no start carries such a list.
+/// Row type of a run's list of ancestors.
 const ANCESTRY: u8 = 42;
-/// Row type of the debouncing limits under which a newer run may replace this one. Since protocol 15: see
-/// [`everspan_types::wire::DEBOUNCE`]. No such limit exists in earlier protocols.
+/// Row type of the debouncing limits under which a newer run may replace this one.
 const DEBOUNCE_GATES: u8 = 43;
-/// Row type of the rarely changing fields of `Info`, if they are stored separately. Since protocol 14: see
-/// [`SPLIT_HEADS`].
+/// Row type of the rarely changing fields of `Info`, if they are stored separately.
 const DETAILS: u8 = 50;
-/// Row type of the errors of an activity's attempts. Since protocol 16: see [`everspan_types::wire::ATTEMPT_ERRORS`].
-/// The shard reads and writes them. They sort last, so that loading a run skips them.
+/// Row type of the errors of an activity's attempts. The shard reads and writes them. They sort last, so that loading a
+/// run skips them.
 const ATTEMPT_ERRORS: u8 = 240;
 
 /// A run's `Info` is split into two rows only after this many changes, or beyond a size threshold. For a run with one
@@ -102,24 +87,19 @@ impl State {
     /// Encodes the database rows that changed since the last call: always the run's `Info`, and other entries if they
     /// were touched.
     pub fn take_changed_rows(&mut self) -> Vec<Row> {
-        self.take_changed_rows_for(PROTOCOL)
+        let head = (row_key(INFO, &[]), Some(self.encoded_info()));
+        self.add_changed_entries(vec![head])
     }
 
-    /// Like [`State::take_changed_rows`], but writes only formats that nodes of version `protocol` can read.
-    pub fn take_changed_rows_for(&mut self, protocol: u8) -> Vec<Row> {
-        let head = (row_key(INFO, &[]), Some(self.encoded_info(protocol)));
-        self.add_changed_entries(protocol, vec![head])
-    }
-
-    /// Like [`State::take_changed_rows_for`], but an open run may store the rarely changing fields of its `Info` in a
+    /// Like [`State::take_changed_rows`], but an open run may store the rarely changing fields of its `Info` in a
     /// second row. The call updates `stored`, so the caller must either write the rows or reload the run.
-    pub fn take_split_rows(&mut self, protocol: u8, stored: &mut StoredDetails) -> Vec<Row> {
-        let whole = if protocol < SPLIT_HEADS || !self.is_running() {
-            Some(self.encoded_info(protocol))
+    pub fn take_split_rows(&mut self, stored: &mut StoredDetails) -> Vec<Row> {
+        let whole = if !self.is_running() {
+            Some(self.encoded_info())
         } else if stored.has_row() || self.info.transitions > WHOLE_TRANSITIONS_MAX {
             None
         } else {
-            Some(self.encoded_info(protocol)).filter(|row| row.len() <= WHOLE_BYTES_MAX)
+            Some(self.encoded_info()).filter(|row| row.len() <= WHOLE_BYTES_MAX)
         };
         let (head, details) = match whole {
             Some(whole) => (whole, std::mem::take(stored).has_row().then_some(None)),
@@ -129,20 +109,14 @@ impl State {
         let mut rows = Vec::with_capacity(4);
         rows.push((row_key(INFO, &[]), Some(head)));
         rows.extend(details.map(|row| (row_key(DETAILS, &[]), row)));
-        self.add_changed_entries(protocol, rows)
+        self.add_changed_entries(rows)
     }
 
-    fn add_changed_entries(&mut self, protocol: u8, mut rows: Vec<Row>) -> Vec<Row> {
+    fn add_changed_entries(&mut self, mut rows: Vec<Row>) -> Vec<Row> {
         self.activities.take_changed(ACTIVITY, &mut rows);
         self.timers.take_changed(TIMER, |k| k.as_bytes().to_vec(), &mut rows);
         self.signal_requests.take_changed(SIGNAL_REQUEST, |k| k.as_bytes().to_vec(), &mut rows);
-        if protocol >= ATTACHED_REQUESTS {
-            self.attached_requests.take_changed(
-                ATTACHED_REQUEST,
-                |k| k.as_bytes().to_vec(),
-                &mut rows,
-            );
-        }
+        self.attached_requests.take_changed(ATTACHED_REQUEST, |k| k.as_bytes().to_vec(), &mut rows);
         self.buffered.take_changed(BUFFERED, |k| k.to_be_bytes(), &mut rows);
         let event = |k: &i64| k.to_be_bytes();
         self.children.take_changed(CHILD, event, &mut rows);
@@ -153,19 +127,13 @@ impl State {
         self.callbacks.take_changed(CALLBACK, |k| k.to_be_bytes(), &mut rows);
         self.deliveries.take_changed(DELIVERY, |k| k.to_be_bytes(), &mut rows);
         self.updates.take_changed(UPDATE, |k| k.as_bytes().to_vec(), &mut rows);
-        if protocol >= WORKER_COMMANDS {
-            self.control_queues.take_changed(CONTROL_QUEUE, event, &mut rows);
-        }
-        if protocol >= VERDICTS {
-            self.streaks.take_changed(STREAK, event, &mut rows);
-        }
+        self.control_queues.take_changed(CONTROL_QUEUE, event, &mut rows);
+        self.streaks.take_changed(STREAK, event, &mut rows);
         self.permits.take_changed(PERMITS, event, &mut rows);
         self.ancestry.take_changed(ANCESTRY, &mut rows);
         self.debounce_gates.take_changed(DEBOUNCE_GATES, &mut rows);
-        if protocol >= PRINCIPALS {
-            self.nexus_contexts.take_changed(NEXUS_CONTEXT, |k| k.as_bytes().to_vec(), &mut rows);
-            self.activity_workers.take_changed(ACTIVITY_WORKERS, &mut rows);
-        }
+        self.nexus_contexts.take_changed(NEXUS_CONTEXT, |k| k.as_bytes().to_vec(), &mut rows);
+        self.activity_workers.take_changed(ACTIVITY_WORKERS, &mut rows);
         if let Some(schedule) = &mut self.schedule {
             schedule.take_changed(SCHEDULE, &mut rows);
         }
@@ -175,29 +143,16 @@ impl State {
         self.time_skipping.take_changed(TIME_SKIPPING, &mut rows);
         self.worker_sdk.take_changed(WORKER_SDK, &mut rows);
         self.import.take_changed(IMPORT, &mut rows);
+        self.external_payloads.take_changed(EXTERNAL_PAYLOADS, &mut rows);
         rows
     }
 
-    /// Appends the row for external payloads, if it changed since the last call. Call it only once all nodes can read
-    /// that row. Until then, the change stays in memory.
-    pub fn take_changed_external_payloads(&mut self, rows: &mut Vec<Row>) {
-        self.external_payloads.take_changed(EXTERNAL_PAYLOADS, rows);
-    }
-
     /// Encodes the run's whole `Info` as one row, but leaves out a speculative workflow task.
-    fn encoded_info(&self, protocol: u8) -> Vec<u8> {
-        let is_speculative = self.info.workflow_task.as_ref().is_some_and(|t| t.is_speculative);
-        let has_attached = protocol < ATTACHED_REQUESTS && !self.attached_requests.is_empty();
-        if !is_speculative && !has_attached {
-            return encode(VERSION, &self.info);
+    fn encoded_info(&self) -> Vec<u8> {
+        if self.info.workflow_task.as_ref().is_some_and(|task| task.is_speculative) {
+            return encode(VERSION, &Info { workflow_task: None, ..self.info.clone() });
         }
-        let mut info = self.info.clone();
-        info.workflow_task.take_if(|task| task.is_speculative);
-        if has_attached {
-            let attached = self.attached_requests.iter();
-            info.attached_requests = attached.map(|(id, request)| (id.clone(), *request)).collect();
-        }
-        encode(VERSION, &info)
+        encode(VERSION, &self.info)
     }
 
     /// Key of an update's row within the run.

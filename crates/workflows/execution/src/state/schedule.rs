@@ -31,7 +31,7 @@ pub struct Schedule {
     pub(crate) is_origin_stored: bool,
 }
 
-/// What a schedule stores about its migration. Since [`everspan_types::wire::SCHEDULE_IMPORTS`].
+/// What a schedule stores about its migration.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ScheduleOrigin {
     pub(crate) import: ScheduleImport,

@@ -34,7 +34,7 @@ pub struct StandaloneActivity {
     pub reset: Option<PendingReset>,
 }
 
-/// The workers of a standalone activity. Since [`everspan_types::wire::PRINCIPALS`].
+/// The workers of a standalone activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityWorkers {
     /// True if the first attempt was started eagerly, by the client that started the activity.

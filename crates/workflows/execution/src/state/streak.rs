@@ -24,7 +24,6 @@ const WORKFLOW_TASKS: i64 = 0;
 
 /// A series of consecutive failures of one activity or of a run's workflow tasks, or of starts that a schedule skipped
 /// while one workflow ran. The same record also marks when an open update first caused another update to be rejected.
-/// Since [`everspan_types::wire::VERDICTS`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Streak {
     /// Time of the first failure or skip, by the run's clock.

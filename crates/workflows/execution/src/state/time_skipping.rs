@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::State;
 use crate::{convert::duration, proto_serde};
 
-/// Time skipping of a run. Since protocol 5: see [`everspan_types::wire::TIME_SKIPPING`].
+/// Time skipping of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TimeSkipping {
     /// How far the run's clock is ahead of the node's.

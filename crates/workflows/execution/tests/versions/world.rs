@@ -81,7 +81,7 @@ impl World {
         Self {
             route,
             is_late_known,
-            routing: Routing::new(|| true, lookup),
+            routing: Routing::new(lookup),
             limits: Limits::default(),
             endpoints: Endpoints::default(),
             now: NOW,
@@ -102,7 +102,6 @@ impl World {
             limits,
             retention: Retention::default(),
             principal: None,
-            indexes_priority: true,
             protocol: everspan_types::wire::PROTOCOL,
             concurrency,
             endpoints,

@@ -6,7 +6,7 @@ use everspan_admin_api::{SwitchOverRequest, SwitchedOver};
 use everspan_clock::now;
 use everspan_meta::{ClusterRole, OtherCluster};
 use everspan_shard::VoidCut;
-use everspan_types::{Error, Result, wire::STANDBY_CHECKS};
+use everspan_types::{Error, Result};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::info;
@@ -35,7 +35,7 @@ const HAND_OVER_REQUESTS: u32 = 50;
 /// The result of trying to start a switchover: it is waiting for a check, or has begun.
 enum HandOverStart {
     WaitsFor(String),
-    Begun { role: Box<ClusterRole>, at: Instant, checked_rows: bool },
+    Begun { role: Box<ClusterRole>, at: Instant },
 }
 
 impl StandbyService {
@@ -57,20 +57,19 @@ impl StandbyService {
             };
             self.catch_up().await?;
             let check = CommandCheck::parse(&request.check_id)?;
-            let (role, began, checked_rows) =
-                match self.begin_hand_over(&request.to, limit, check).await? {
-                    HandOverStart::Begun { role, at, checked_rows } => (*role, at, checked_rows),
-                    HandOverStart::WaitsFor(waits_for) => {
-                        return Ok(SwitchedOver { waits_for, ..SwitchedOver::default() });
-                    }
-                };
+            let (role, began) = match self.begin_hand_over(&request.to, limit, check).await? {
+                HandOverStart::Begun { role, at } => (*role, at),
+                HandOverStart::WaitsFor(waits_for) => {
+                    return Ok(SwitchedOver { waits_for, ..SwitchedOver::default() });
+                }
+            };
             let primary = self.await_hand_over(role, began + limit + OUTCOME_MAX).await?;
             Ok(SwitchedOver {
                 primary: primary.name,
                 primary_address: primary.address,
                 took_ms: u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX),
                 waits_for: String::new(),
-                checked_rows,
+                checked_rows: true,
             })
         })
     }
@@ -101,10 +100,8 @@ impl StandbyService {
             self.placement.shards.report_logs(&[]).await.map_err(VoidCut::into_error)?;
             let order = SwitchOverOrder { now: now(), interval: self.interval, to, timeout: limit };
             let (before, began) = (self.role(), Instant::now());
-            // A standby that follows this protocol knows the request.
-            if head.newest.protocol.max(self.placement.peers.protocol()) >= STANDBY_CHECKS
-                && let Ok((_, StandbyRecord { cluster, .. })) =
-                    order.candidate(&before, &head, &records)
+            if let Ok((_, StandbyRecord { cluster, .. })) =
+                order.candidate(&before, &head, &records)
                 && checked != Some(cluster.cluster_id)
             {
                 let (standby, name, limit) =
@@ -133,11 +130,7 @@ impl StandbyService {
                         .await
                         .map_err(with_open_outcome)?;
                     info!("starting a switchover to a standby");
-                    return Ok(HandOverStart::Begun {
-                        role: Box::new(after),
-                        at: began,
-                        checked_rows: checked.is_some(),
-                    });
+                    return Ok(HandOverStart::Begun { role: Box::new(after), at: began });
                 }
             }
         }

@@ -49,12 +49,12 @@ impl SentCall {
 
 /// A [`ListCall`] in its wire format. The sort order is a field, since the query's encoding omits it.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct SentList {
-    pub(super) namespace: NamespaceId,
-    pub(super) order: ListOrder,
-    pub(super) query: Query,
-    pub(super) after: Option<Cursor>,
-    pub(super) limit: u64,
+struct SentList {
+    namespace: NamespaceId,
+    order: ListOrder,
+    query: Query,
+    after: Option<Cursor>,
+    limit: u64,
 }
 
 impl From<&ListCall> for SentList {
@@ -115,23 +115,20 @@ impl<'de> Deserialize<'de> for CountCall {
 
 impl Serialize for Delivery {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let Self { from, messages, cut } = self;
+        let Self { from, messages } = self;
         let messages: Vec<_> =
             messages.iter().map(|(n, message)| (n, Bytes::from(message.to_bytes()))).collect();
-        (from, messages, cut).serialize(to)
+        // The number is unused, and keeps the encoding.
+        (from, messages, 0_u64).serialize(to)
     }
 }
 
 impl<'de> Deserialize<'de> for Delivery {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        let (from, messages, cut): (_, Vec<(u64, Bytes)>, _) = Deserialize::deserialize(source)?;
+        let (from, messages, _): (_, Vec<(u64, Bytes)>, u64) = Deserialize::deserialize(source)?;
         let messages = messages
             .iter()
             .map(|(n, raw)| ShardMessage::from_bytes(raw).map(|message| (*n, message)));
-        Ok(Self {
-            from,
-            messages: messages.collect::<Result<_, _>>().map_err(D::Error::custom)?,
-            cut,
-        })
+        Ok(Self { from, messages: messages.collect::<Result<_, _>>().map_err(D::Error::custom)? })
     }
 }

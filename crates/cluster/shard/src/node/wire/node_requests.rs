@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use everspan_types::{NamespaceId, Offer, ShardId, Slots, wire::Tagged};
+use everspan_types::{
+    NamespaceId, Offer, ShardId, Slots,
+    wire::{self, Tagged},
+};
 use everspan_visibility::ListPage;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -55,8 +58,8 @@ macro_rules! node_requests {
 node_requests! {
     /// The task that a poll took through another node's broker, and how long ago.
     Taken { poll: String } -> Option<(Duration, Offer)>;
-    /// The state of the node's replicas.
-    Statuses {} -> Vec<ReplicaStatus>;
+    /// No node sends this any more.
+    Retired { never: wire::Retired } -> ();
     /// Transfers the leadership of a shard, and waits for the new leader.
     HandOver { shard: ShardId, to: u64 } -> ();
     /// Asks for the namespace usage on the shards that the node leads, as far as it changed since the sender's last
@@ -76,8 +79,7 @@ node_requests! {
     Hold { steps: Vec<(ShardId, HoldStep)> } -> Vec<HoldResponse>;
     /// The merged rows of the first log entries of `after + 1..=last`.
     LogRows { shard: ShardId, after: u64, last: u64 } -> Result<MergedRows, RangeError>;
-    /// Asks for the state of the node's replicas like `Statuses`, and also for their progress in copying and catching
-    /// up.
+    /// The state of the node's replicas, and their progress in copying and catching up.
     DetailedStatuses {} -> Vec<(ReplicaStatus, Tagged<ReplicaDetails>)>;
     /// The node's heaviest users in the last minute, of one namespace or of all.
     Traffic { namespace: Option<NamespaceId> } -> (TrafficReport, Tagged<()>);

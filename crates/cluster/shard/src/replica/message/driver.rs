@@ -120,8 +120,6 @@ pub enum ReplicaBug {
     /// Bug: a shard that loses its leadership does not answer the shards that wait for an acknowledgement of their
     /// messages.
     ForgetReceipts,
-    /// Bug: a shard ignores the markers of backup cuts that other shards have written.
-    IgnoreCuts,
     /// Bug: a deposed leader answers reads.
     StaleReads,
     /// Bug: a new leader does not load the pending timers.

@@ -56,40 +56,35 @@ use crate::{
 };
 
 macros::shard_requests! {
-    // `Name(query) -> Response, consistency, since PROTOCOL "what an earlier release lacks";`
+    // `Name(query) -> Response, consistency;`
     // The handlers are in `replica/reads.rs`.
     reads {
         /// What blocks one run, if the shard has the run.
-        Blockers(BlockersCall) -> Option<RunBlockers>, Latest, since VERDICTS "cannot report why a run is stuck";
+        Blockers(BlockersCall) -> Option<RunBlockers>, Latest;
         /// What one workflow waits for.
-        Dependency(BlockersCall) -> Option<RunDependency>, Latest, since PROVISIONAL_PERMITS "cannot detect deadlocks";
+        Dependency(BlockersCall) -> Option<RunDependency>, Latest;
         /// The run that applied a request.
-        FindRequest(RequestQuery) -> Option<RunId>, Latest, since REQUEST_INDEX "has no index of request IDs";
+        FindRequest(RequestQuery) -> Option<RunId>, Latest;
         /// The permit holders and waiters of one concurrency-limit key, if the shard owns that key.
-        Gate(GateQuery) -> Option<GateReport>, Committed, since CONCURRENCY_LIMITS "does not support concurrency limits";
+        Gate(GateQuery) -> Option<GateReport>, Committed;
         /// The state of the rate limit for one key, if the shard owns that key.
-        GateRate(RateQuery) -> Option<RateReport>, Committed, since RATE_LIMITS "does not support rate limits";
+        GateRate(RateQuery) -> Option<RateReport>, Committed;
         /// The totals and the busiest keys of a concurrency limit on this shard.
-        BusiestGates(BusiestQuery) -> (Slots, BusiestGates), Committed,
-            since CONCURRENCY_LIMITS "does not support concurrency limits";
+        BusiestGates(BusiestQuery) -> (Slots, BusiestGates), Committed;
         /// The highest number of a namespace's concurrency limit for which the shard has counted its existing runs.
-        CountedLimits(NamespaceId) -> (Slots, u64), Committed,
-            since CONCURRENCY_LIMITS "does not support concurrency limits";
+        CountedLimits(NamespaceId) -> (Slots, u64), Committed;
         /// Each rate limit of one key with its number of recent starts, if the shard owns that key.
-        RecentStarts(GateName) -> Option<Vec<(StartRate, u64)>>, Committed,
-            since SEVERAL_RATES "does not support several rates";
+        RecentStarts(GateName) -> Option<Vec<(StartRate, u64)>>, Committed;
         /// The concurrency-limit keys of the next page of runs that debounce could replace.
-        ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest,
-            since SEVERAL_RATES "cannot count the runs that debounce would replace";
+        ReplaceableRuns(ReplaceableQuery) -> ReplaceablePage, Latest;
         /// A run's size, earlier activity errors and timers, if the shard has the run.
-        RunReport(RunReportQuery) -> Option<RunReport>, Latest, since ATTEMPT_ERRORS "keeps no errors of earlier attempts";
+        RunReport(RunReportQuery) -> Option<RunReport>, Latest;
         /// The next retryable activity attempts of lost worker processes.
-        LostAttempts(LostAttemptsQuery) -> Vec<LostAttempt>, Latest,
-            since WORKER_INSTANCES "cannot find the attempts of a worker process";
+        LostAttempts(LostAttemptsQuery) -> Vec<LostAttempt>, Latest;
         /// The next totals of a namespace's workflow and activity types.
-        Statistics(StatisticsQuery) -> StatisticsPage, Latest, since STATISTICS "keeps no statistics";
+        Statistics(StatisticsQuery) -> StatisticsPage, Latest;
         /// Everything about an open run that has a limit.
-        RunSize(BlockersCall) -> Option<Tagged<RunSize>>, Latest, since RUN_SIZES "reports only the size of histories";
+        RunSize(BlockersCall) -> Option<Tagged<RunSize>>, Latest;
     }
 
     // `Name fields -> Variant(Response);` A variant without a type is that of an earlier row.
@@ -134,8 +129,8 @@ macros::shard_requests! {
         Slots -> Slots(Slots);
         /// The log entries committed after index `after`, for a backup that copies the shard. `None` starts the copy.
         Changes { copy: Uuid, after: Option<u64> } -> Changes(Changes);
-        /// Writes the marker of backup cut `number` (one consistent point in all shards) into the shard's log.
-        Cut { number: u64 } -> Done;
+        /// No node sends this any more.
+        Retired { never: wire::Retired } -> Done;
         /// One step of restoring the shard from a backup.
         Fill(Fill) -> Done;
         /// Makes the shard read-only (frozen), or writable again.

@@ -10,10 +10,7 @@
 //! another run ID, and the base may have any stored form.
 
 use bytes::Bytes;
-use everspan_types::{
-    Result, Time, decode, encode,
-    wire::{CHAINED_HISTORIES, HISTORY_SKETCHES, Tagged},
-};
+use everspan_types::{Result, Time, decode, encode, wire::Tagged};
 use serde::{Deserialize, Serialize};
 use zstd::zstd_safe::{CCtx, CParameter};
 
@@ -98,16 +95,7 @@ impl ChainedRow {
 }
 
 pub(crate) fn is_chained(row: &[u8]) -> bool {
-    chained_protocol(row).is_some()
-}
-
-/// The protocol that a cluster needs to store a chained row. None for a row of another form.
-pub(crate) fn chained_protocol(row: &[u8]) -> Option<u8> {
-    match *row.first()? {
-        CHAINED => Some(CHAINED_HISTORIES),
-        SKETCHED => Some(HISTORY_SKETCHES),
-        _ => None,
-    }
+    matches!(row.first(), Some(&(CHAINED | SKETCHED)))
 }
 
 /// Decompresses the history rows of one run, however they are stored.
@@ -172,7 +160,6 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         &mut self,
         row: &Bytes,
         earlier: impl Iterator<Item = (i64, Bytes)>,
-        protocol: u8,
     ) -> Option<Bytes> {
         let is_large = (CHAINED_BYTES_MIN..=CHAINED_BYTES_MAX).contains(&row.len());
         if !is_large || row[0] != EVENT_TAG || looks_random(row) {
@@ -193,9 +180,6 @@ impl<F: Fn(i64) -> Result<Option<Bytes>>> RowReader<F> {
         };
         let frame = frame.into();
         let chained = ChainedRow { base, number, last_event_time, frame, extensions: None };
-        if protocol < HISTORY_SKETCHES {
-            return Some(encode(CHAINED, &chained).into());
-        }
         let unrelated_rows = if base.is_some() { 0 } else { unrelated_rows.saturating_add(1) };
         let extensions = ChainedExtensions { sketch: fingerprints.sketch, unrelated_rows };
         Some(encode(SKETCHED, &(chained, Tagged(extensions))).into())

@@ -3,7 +3,7 @@
 //! | first byte | rest |
 //! |---|---|
 //! | `0x0a` | the rest of an encoded `History` |
-//! | `0x02` | one Zstandard frame that names its content's size and contains such a `History`; since protocol 12 |
+//! | `0x02` | one Zstandard frame that names its content's size and contains such a `History` |
 //!
 //! No protobuf message begins with `0x02`, so no reader mistakes one form for the other.
 //!
@@ -33,11 +33,6 @@ thread_local! {
     // Created at their first use. They grow to about 600 kB and 100 kB, whatever the size of the rows.
     static COMPRESSOR: RefCell<CCtx<'static>> = RefCell::new(CCtx::create());
     static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
-}
-
-/// True for a compressed row.
-pub(crate) fn is_compressed(row: &[u8]) -> bool {
-    row.first() == Some(&COMPRESSED)
 }
 
 /// True if a history row is uncompressed, and its size is in the range for which compression is tried.

@@ -30,7 +30,7 @@ pub(super) struct RunCauses {
 
 impl RunCauses {
     pub(super) async fn find(session: &Session<'_>, run: &WorkflowExecution) -> Self {
-        match session::within(CHECK_TIMEOUT, "the check", check(session, run)).await {
+        match session::within(CHECK_TIMEOUT, "the check", list(session, run.clone())).await {
             Ok(found) => Self { found, error: String::new() },
             // A Temporal server has no such check.
             Err(ClientError::Call(status)) if status.code() == Code::Unimplemented => {
@@ -128,15 +128,6 @@ impl RunCauses {
         }
         session.out.next_card("Cannot check whether it is stuck", &[("Reason", self.error.clone())])
     }
-}
-
-async fn check(session: &Session<'_>, run: &WorkflowExecution) -> Result<StuckExecutions> {
-    let found = list(session, run.clone()).await?;
-    if found.workflow_id.is_empty() {
-        let why = "the node runs release 0.5.0 or earlier; use `everspan stuck`";
-        return Err(ClientError::Outcome(why.into()));
-    }
-    Ok(found)
 }
 
 async fn list(session: &Session<'_>, run: WorkflowExecution) -> Result<StuckExecutions> {

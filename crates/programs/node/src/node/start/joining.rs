@@ -7,7 +7,7 @@ use everspan_peers::{ConnectionRuntimes, PeerListener, Peers};
 use everspan_replication::{RaftNode as Log, Runner};
 use everspan_storage::Store;
 
-use super::{JoinedCluster, Network, StartContext};
+use super::{JoinedCluster, Network, StartContext, protocol};
 use crate::{
     clocks::ClockWatch,
     cluster,
@@ -31,6 +31,7 @@ impl StartContext<'_> {
         let (log, network) = self.run_log(log).await?;
         let meta = tokio::select! {
             opened = self.open_meta_group(&network, &log, &database) => opened?,
+            refusal = protocol::await_outdated_peer(&network.peers) => return Err(refusal),
             never = cluster::announce_address(&network.peers, data, config) => match never {},
         };
         let is_other = |own: String| own != meta.snapshot().cluster_id.to_string();
@@ -43,6 +44,7 @@ impl StartContext<'_> {
         tokio::select! {
             biased;
             joined = self.join_cluster(&network, &meta) => joined?,
+            refusal = protocol::await_outdated_peer(&network.peers) => return Err(refusal),
             never = everspan_gateway::refuse_while_forming(&config.grpc.address, ports.tls.as_ref()) => match never {},
         }
         Ok(JoinedCluster { network, log, database, meta })
@@ -58,9 +60,7 @@ impl StartContext<'_> {
     ) -> Result<Network, Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
-            // Single nodes of 0.4.0 used all of its protocols, whatever the setting said.
-            let speaks = config.cluster.speaks().max(everspan_types::wire::STORE_OWNERS - 1);
-            let peers = Peers::alone_up_to(speaks);
+            let peers = Peers::alone_up_to(config.cluster.speaks());
             return Ok(Network {
                 clocks: ClockWatch::new(peers.clone()),
                 peers,
@@ -106,10 +106,15 @@ impl StartContext<'_> {
             tokio::select! {
                 biased;
                 entered = cluster::enter(peers, &network.clocks, self.data, self.config) => entered.map_err(Error::State)?,
+                refusal = protocol::await_outdated_peer(peers) => return Err(refusal),
                 adopted = crate::founding::adopt(peers, self.data, self.config.cluster.name.as_str()) => {
                     return Err(adopted.map_or_else(state, |()| Error::OtherFounding));
                 }
                 never = everspan_gateway::refuse_while_forming(address, tls) => match never {},
+            }
+            if !is_old {
+                // Otherwise the old nodes would record this one as a member.
+                protocol::check_peers(peers)?;
             }
         }
         let _ = self.parts.log.set(log.handle());
@@ -140,15 +145,6 @@ impl StartContext<'_> {
             )));
         }
         let _ = self.parts.meta.set(meta.clone());
-        // Older releases then refuse the directory, instead of failing on single rows.
-        if network.peers.is_alone()
-            && speaks >= everspan_types::wire::STORE_OWNERS
-            && protocol < speaks
-        {
-            let meta = meta.clone();
-            let raising = async move { meta.raise_protocol(speaks).await };
-            run_on(&self.threads.grpc, raising).await?.map_err(state)?;
-        }
         Ok(meta)
     }
 
@@ -156,7 +152,7 @@ impl StartContext<'_> {
     async fn join_cluster(&self, network: &Network, meta: &MetaHandle) -> Result<(), Error> {
         let (config, data) = (self.config, self.data);
         if !config.cluster.is_set() {
-            return Ok(());
+            return protocol::record_protocol(network, meta).await;
         }
         let cluster_id = meta.snapshot().cluster_id.to_string();
         if data.cluster_id().is_none() {
@@ -171,6 +167,6 @@ impl StartContext<'_> {
         while meta.snapshot().incarnation(config.cluster.node_id) < data.identity().incarnation {
             tokio::time::sleep(everspan_replication::TICK).await;
         }
-        Ok(())
+        protocol::record_protocol(network, meta).await
     }
 }

@@ -5,21 +5,18 @@ use std::{sync::Arc, time::Duration};
 use everspan_broker::{Brokers, PartitionLimits};
 use everspan_execution::nexus::{
     Endpoint, EndpointQuery, Endpoints,
-    delivery::callbacks_endpoint,
     system::{SYSTEM_ENDPOINT, system_endpoint},
 };
 use everspan_gateway::{GatewayTaskSource, MetaQueueConfigs};
 use everspan_meta::{GROUP as META_GROUP, MetaHandle};
-use everspan_peers::Peers;
 use everspan_placement::{Placement, SplitPolicy, update_routes, update_slots};
 use everspan_shard::{ListEpochs, ReplicaServices, Routes, ShardTasks, Shards, Tally};
 use everspan_storage::FilterBudget;
-use everspan_types::{Limits, wire};
+use everspan_types::Limits;
 
 use super::{JoinedCluster, Network, StartContext, no_thread};
 use crate::{
     cluster_view::LiveClusterView,
-    compression::CompressionPermit,
     data_dir::RowGenerations,
     node::{Error, state, threads::run_on},
     node_usage,
@@ -67,10 +64,9 @@ impl StartContext<'_> {
 
         let routes = Routes::new(peers.clone(), initial_members.clone(), founded);
         update_routes(&routes, &meta.snapshot());
-        let (endpoints, others) = (meta.clone(), peers.clone());
+        let endpoints = meta.clone();
         let tally = Tally::default();
-        // In a cluster, the protocol version determines whether all nodes maintain the totals. That never changes
-        // back.
+        // Only single nodes could go back to a release that did not maintain the totals.
         let generations = if config.cluster.is_set() {
             RowGenerations::default()
         } else {
@@ -89,11 +85,10 @@ impl StartContext<'_> {
                 routes: routes.clone(),
                 peers: peers.clone(),
                 catch_up: MetaCatchUp::start(meta, peers),
-                compression: CompressionPermit::new(config, self.data),
                 notifications_max: config.notifications.backlog_max,
             }),
-            endpoints: Endpoints::new(move |query| endpoint(&endpoints, &others, query)),
-            routing: versions::routing(meta.clone(), peers.clone()),
+            endpoints: Endpoints::new(move |query| endpoint(&endpoints, query)),
+            routing: versions::routing(meta.clone()),
             concurrency: meta.concurrency_lookup(),
             admission: everspan_gateway::admission(
                 meta.clone(),
@@ -243,23 +238,16 @@ impl StartContext<'_> {
 }
 
 /// Finds the target of a Nexus endpoint.
-fn endpoint(meta: &MetaHandle, peers: &Peers, query: EndpointQuery<'_>) -> Option<Endpoint> {
+fn endpoint(meta: &MetaHandle, query: EndpointQuery<'_>) -> Option<Endpoint> {
     if matches!(query, EndpointQuery::Name(SYSTEM_ENDPOINT)) {
-        let is_known = peers.is_alone() || peers.protocol() >= wire::SYSTEM_ENDPOINT;
-        return is_known.then(system_endpoint);
-    }
-    if matches!(query, EndpointQuery::Callbacks) {
-        let is_known = peers.is_alone() || peers.protocol() >= wire::CALLBACK_TARGETS;
-        return is_known.then(callbacks_endpoint);
+        return Some(system_endpoint());
     }
     let snapshot = meta.snapshot();
     let found = match query {
         EndpointQuery::Name(name) => snapshot.endpoint_named(name),
         EndpointQuery::Id(id) => id.parse().ok().and_then(|id| snapshot.endpoints.get(&id)),
-        EndpointQuery::Callbacks => None,
         EndpointQuery::Namespace(name) => {
-            let is_known = peers.is_alone() || peers.protocol() >= wire::CROSS_NAMESPACE_COMMANDS;
-            let found = snapshot.namespace(name).ok().filter(|_| is_known)?;
+            let found = snapshot.namespace(name).ok()?;
             return Some(Endpoint::new("", found.id, ""));
         }
     }?;

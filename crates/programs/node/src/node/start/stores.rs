@@ -37,9 +37,7 @@ impl StartContext<'_> {
         let Self { config, data, .. } = *self;
         let JoinedCluster { network, meta, .. } = joined;
         let EarlierStarts { is_first_start, has_had_shards } = earlier;
-        if config.cluster.speaks() >= everspan_types::wire::STORE_OWNERS {
-            meta.require_heartbeats();
-        }
+        meta.require_heartbeats();
         // An earlier start may have ended before its check of the store.
         let is_unchecked = !has_had_shards
             && !meta.snapshot().has_stored_role()
@@ -47,16 +45,6 @@ impl StartContext<'_> {
         let founds_with_store = (is_first_start || is_unchecked)
             && backup.store.is_some()
             && (!config.cluster.is_set() || network.initial_members.contains(&network.peers.me()));
-        if founds_with_store && config.cluster.is_set() {
-            standby::await_claims(
-                &self.threads.grpc,
-                meta,
-                backup,
-                &network.peers,
-                &network.initial_members,
-            )
-            .await?;
-        }
         // Another initial member may have created the namespaces already.
         let is_empty = meta.snapshot().by_id.is_empty()
             || founds_with_store && !meta.snapshot().has_stored_role();

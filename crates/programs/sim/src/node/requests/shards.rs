@@ -38,7 +38,7 @@ impl Mailboxes {
             return cx.record.answer(cx.sched, now, attempt, reply);
         }
         let id = Uuid::from_u64_pair(cx.sched.rng.next(), cx.sched.rng.next());
-        request.identify(cx.now(), self.protocol(cx.setup), || id);
+        request.identify(cx.now(), || id);
         let deadline = cx.sched.now + request.deadline.since(cx.now());
         self.call_owner(cx, attempt, request, SlotSearch::new(deadline));
     }

@@ -5,7 +5,6 @@ use everspan_proto::{
     enums::{BatchOperationState as State, ExecutionType},
     workflowservice as api,
 };
-use everspan_types::retry_now;
 use maud::{Html, html};
 
 use super::labels::{mark, operation_label};
@@ -107,7 +106,7 @@ impl BatchJob {
                                 @if run.r#type() == ExecutionType::Workflow {
                                     a.link href=(paths::run(&self.namespace, id, &run.run_id, "")) { (text::id(id)) }
                                 } @else { (text::id(id)) }
-                                ": " (retry_now::explain(reason))
+                                ": " (reason)
                             }
                         }
                     }

@@ -74,11 +74,6 @@ pub(super) async fn draw(
                 }
             }
         }
-        @if scan.unsized_runs > 0 {
-            section {
-                p.soft { "The size of " (text::many(scan.unsized_runs, "open run")) " is unknown until all nodes are upgraded." }
-            }
-        }
         (ranking(["Workflow type", "Namespace", "Runs", "Stored"], types.collect()))
         (ranking(["Largest runs", "Type and status", "", "Stored"], runs.collect()))
     })

@@ -5,7 +5,7 @@ macro_rules! shard_requests {
     (
         reads { $(
             $(#[$read_doc:meta])*
-            $read:ident($query:ty) -> $result:ty, $consistency:ident, since $since:ident $lack:literal;
+            $read:ident($query:ty) -> $result:ty, $consistency:ident;
         )* }
         others { $(
             $(#[$doc:meta])*
@@ -74,10 +74,6 @@ macro_rules! shard_requests {
                 })
             }
 
-            /// The first protocol with this read, and a text for error messages that says what earlier releases lack.
-            pub(crate) fn since(&self) -> (u8, &'static str) {
-                match self { $(Self::$read(_) => (wire::$since, $lack),)* }
-            }
         }
 
         impl ShardRequest {
