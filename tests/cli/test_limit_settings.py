@@ -238,7 +238,7 @@ def test_an_invalid_declaration_is_rejected(
 
 def test_declared_limits_survive_a_backup(tmp_path: pathlib.Path) -> None:
     declared = "activity-type=A rate=100/1m,workflow-type=W keep=newest,task-queue=q permits=3"
-    expected = [(3, None, False), (None, PER_MINUTE, False), (None, None, True)]
+    expected = [(None, PER_MINUTE, False), (None, None, True), (3, None, False)]
     own = process(tmp_path, tmp_path / "data")
     own.environment = {CREATE: declared}
     with own:

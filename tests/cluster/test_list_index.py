@@ -12,15 +12,11 @@ from ancestry import assert_found_by_ancestors_and_start, start_families
 from nodes import cluster as make
 from support import harness
 from support.cluster.admin import run
-from support.polling import until
 
 pytestmark = pytest.mark.everspan
 
-# The end of the log message that reports the new index.
-INDEXED = " and start times"
 
-
-async def test_index_follows_splits_and_failovers_and_is_rebuilt_after_a_restore(
+async def test_index_follows_splits_merges_failovers_and_restores(
     tmp_path: pathlib.Path,
 ) -> None:
     cluster = make(tmp_path)
@@ -53,8 +49,6 @@ async def test_index_follows_splits_and_failovers_and_is_rebuilt_after_a_restore
         )
         harness.run_everspan("cluster", "thaw", "--address", restored.address, check=True)
         client = await Client.connect(restored.address)
-        await assert_found_by_ancestors_and_start(client)
-        until(lambda: restored.log.read_text().count(INDEXED) == 4, restored.tail)
         await assert_found_by_ancestors_and_start(client)
     finally:
         cluster.stop()

@@ -20,8 +20,8 @@ OFTEN = {
     "EVERSPAN_STORAGE_SCRUB_INTERVAL_MS": "2000",
     "EVERSPAN_STORAGE_CHECKPOINT_INTERVAL_MS": "100",
 }
-# It is the run's ID, and in its input and its memo.
-SECRET = "x" + secrets.token_urlsafe(12)
+# It is the run's ID, and in its input and its memo. The stored case `deleted-secret` has it too.
+SECRET = "xubm0i6jC7EY-U9Io"
 
 
 def holders(*members: Process) -> list[pathlib.Path]:

@@ -145,9 +145,9 @@ async fn command(args: &LimitsArgs) -> Result<(), String> {
             (namespace, changes(&all), *yes)
         }
     };
-    let mut request =
+    let request =
         SetNamespaceLimitsRequest { namespace: namespace.name_or_exit(), set: Some(set), reset };
-    sizes::prepare(&mut client, &args.node, &mut request, yes).await?;
+    sizes::prepare(&mut client, &args.node, &request, yes).await?;
     let now = client.set_namespace_limits(request).await.map_err(user_message)?.into_inner();
     args.output.show(&now, || format_limits(std::slice::from_ref(&now)))
 }

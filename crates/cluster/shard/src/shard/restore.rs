@@ -150,7 +150,6 @@ impl Shard {
 }
 
 /// Decodes rows of a backup and drops those that belong to the old cluster only.
-
 pub(super) fn rows_of(raw: &Bytes) -> Result<Batch> {
     let bad = |what: String| Error::invalid(format!("records of a backup: {what}"));
     let mut batch = Batch::decode(raw).map_err(|e| bad(e.to_string()))?;

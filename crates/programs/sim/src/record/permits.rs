@@ -321,8 +321,8 @@ impl PermitLedger {
             else {
                 continue;
             };
-            let count = self.running_at_gate(limit, key).1.iter().count()
-                + self.running_without_run(limit, key);
+            let count =
+                self.running_at_gate(limit, key).1.len() + self.running_without_run(limit, key);
             self.last_permits += u64::from(count == permits as usize);
             // What ran before a limit has claimed its permit, even beyond the limit, and passes it on.
             let activation = self
