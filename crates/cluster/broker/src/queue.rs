@@ -321,7 +321,7 @@ impl Queue {
             return None;
         }
         self.suggestions.take(limit, BURST, now);
-        let is_late = self.waiting.oldest().is_some_and(|at| now.since(at) > SCALE_UP_AGE);
+        let is_late = self.waiting.has_next_from_before(now - SCALE_UP_AGE);
         let (mut added, mut dispatched) = (0.0, 0.0);
         for rates in self.rates.iter().flatten() {
             added += rates.added.per_second(now);

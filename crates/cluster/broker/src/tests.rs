@@ -553,3 +553,34 @@ fn worker_that_evicted_a_run_is_preferred_once_for_its_next_task() {
         queue.started(T0, *match_id, StartOutcome::Task(StartedTask::Workflow(eviction)));
     }
 }
+
+#[test]
+fn queries_go_in_order_of_arrival_and_alternate_with_older_stored_tasks() {
+    let mut harness = QueueHarness::new(1);
+    (1..=3).for_each(|n| harness.offer(offer(1, n, 3, "")));
+    for query_id in [9, 7, 8, 7, 6, 5] {
+        harness.now = harness.now + Duration::from_millis(1);
+        let query = Offer { sequence: 0, task: TaskRef::Query { query_id }, ..offer(1, 0, 3, "") };
+        harness.offer(query.clone());
+        harness.rows.values_mut().for_each(|rows| drop(rows.remove(&BacklogPosition::of(&query))));
+    }
+    harness.offer(offer(1, 1_000_000, 3, ""));
+    let mut order = Vec::new();
+    for poll_id in 100..109 {
+        let mut actions = harness.queue.poll(harness.now, poll_id, Poller::default(), Time::MAX);
+        if let [QueueAction::Read(read)] = &actions[..] {
+            let offers = harness.rows[&read.shard].values().cloned().collect();
+            actions = harness.queue.backlog(
+                harness.now,
+                read.shard,
+                BacklogPage { offers, ..BacklogPage::default() },
+            );
+        }
+        let [QueueAction::Start { offer, .. }] = &actions[..] else { panic!("{actions:?}") };
+        order.push(match offer.task {
+            TaskRef::Query { query_id } => format!("q{query_id}"),
+            _ => number(offer).to_string(),
+        });
+    }
+    assert_eq!(order.join(" "), "q9 1 q7 2 q8 3 q6 q5 1000000");
+}

@@ -4,6 +4,9 @@
 //! The turns use stride scheduling. Each key has a pass, and the key with the lowest pass is next. Each task
 //! then advances the pass by the inverse of the key's weight. An idle key accumulates no credit: it returns
 //! at the current pass of its level.
+//!
+//! Tasks without a row, such as queries, have a caller who cannot wait for a whole backlog. They go in the order of
+//! their arrival, and alternate with older stored tasks of their key.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -30,7 +33,36 @@ pub(crate) struct WaitingTask {
 #[derive(Debug, Default)]
 struct FairnessKeyTasks {
     pass: u64,
-    tasks: BTreeMap<BacklogPosition, WaitingTask>,
+    stored: BTreeMap<BacklogPosition, WaitingTask>,
+    /// The tasks without a row. The sequence in their positions is the time of their arrival.
+    unstored: BTreeMap<BacklogPosition, WaitingTask>,
+    was_last_unstored: bool,
+}
+
+impl FairnessKeyTasks {
+    fn len(&self) -> usize {
+        self.stored.len() + self.unstored.len()
+    }
+
+    fn tasks(&mut self, is_stored: bool) -> &mut BTreeMap<BacklogPosition, WaitingTask> {
+        if is_stored { &mut self.stored } else { &mut self.unstored }
+    }
+
+    /// The task that goes next.
+    fn first(&self) -> Option<(&BacklogPosition, &WaitingTask)> {
+        match (self.stored.first_key_value(), self.unstored.first_key_value()) {
+            (Some(stored), Some(unstored)) if self.was_last_unstored && stored.0 < unstored.0 => {
+                Some(stored)
+            }
+            (stored, unstored) => unstored.or(stored),
+        }
+    }
+
+    fn oldest(&self) -> Option<Time> {
+        let firsts =
+            [&self.stored, &self.unstored].into_iter().filter_map(BTreeMap::first_key_value);
+        firsts.map(|(position, _)| Time::from_nanos(position.sequence)).min()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +70,8 @@ struct PriorityLevel {
     keys: HashMap<Arc<str>, FairnessKeyTasks>,
     /// Keys with tasks, sorted by pass and first task: pass, sequence of the first task, key.
     turns: BTreeSet<(u64, u64, Arc<str>)>,
+    /// Keys with several tasks, sorted by their number.
+    lengths: BTreeSet<(usize, Arc<str>)>,
     /// The pass of the last key that had its turn.
     pass: u64,
 }
@@ -47,14 +81,20 @@ impl PriorityLevel {
     fn with<T>(&mut self, key: &Arc<str>, change: impl FnOnce(&mut FairnessKeyTasks) -> T) -> T {
         let level_pass = self.pass;
         let state = self.keys.entry(key.clone()).or_default();
-        match state.tasks.first_key_value() {
+        match state.first() {
             Some((first, _)) => {
                 self.turns.remove(&(state.pass, first.sequence, key.clone()));
             }
             None => state.pass = state.pass.max(level_pass),
         }
+        if state.len() > 1 {
+            self.lengths.remove(&(state.len(), key.clone()));
+        }
         let value = change(state);
-        if let Some((first, _)) = state.tasks.first_key_value() {
+        if state.len() > 1 {
+            self.lengths.insert((state.len(), key.clone()));
+        }
+        if let Some((first, _)) = state.first() {
             self.turns.insert((state.pass, first.sequence, key.clone()));
         } else if state.pass <= level_pass {
             self.keys.remove(key);
@@ -66,14 +106,18 @@ impl PriorityLevel {
 /// The position of the next task.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct NextTask {
+    /// For a task without a row, the position that a task scheduled at its arrival would have.
     pub(crate) position: BacklogPosition,
     pub(crate) key: Arc<str>,
+    is_stored: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct WaitingTasks {
     levels: BTreeMap<u8, PriorityLevel>,
     lanes: HashMap<Lane, usize>,
+    /// When each task without a row arrived, in nanoseconds since the epoch.
+    arrivals: HashMap<BacklogPosition, u64>,
     count: usize,
 }
 
@@ -91,15 +135,22 @@ impl WaitingTasks {
     pub(crate) fn get_mut(&mut self, offer: &Offer) -> Option<&mut WaitingTask> {
         let level = self.levels.get_mut(&offer.priority.key)?;
         let key = level.keys.get_mut(offer.priority.fairness_key.as_str())?;
-        key.tasks.get_mut(&BacklogPosition::of(offer))
+        let mut position = BacklogPosition::of(offer);
+        if offer.sequence == 0 {
+            position.sequence = *self.arrivals.get(&position)?;
+        }
+        key.tasks(offer.sequence > 0).get_mut(&position)
     }
 
     /// Adds a task, or replaces the one at its position.
     pub(crate) fn insert(&mut self, held: WaitingTask) {
-        let position = BacklogPosition::of(&held.offer);
+        let (mut position, is_stored) = (BacklogPosition::of(&held.offer), held.offer.sequence > 0);
+        if !is_stored {
+            position.sequence = *self.arrivals.entry(position).or_insert(held.since.as_nanos());
+        }
         let key: Arc<str> = held.offer.priority.fairness_key.as_str().into();
         let level = self.levels.entry(position.lane.priority).or_default();
-        if level.with(&key, |key| key.tasks.insert(position, held)).is_none() {
+        if level.with(&key, |key| key.tasks(is_stored).insert(position, held)).is_none() {
             self.count += 1;
             *self.lanes.entry(position.lane).or_default() += 1;
         }
@@ -110,10 +161,11 @@ impl WaitingTasks {
         for level in self.levels.values() {
             for (_, _, key) in &level.turns {
                 if is_ready(key)
-                    && let Some((position, _)) =
-                        level.keys.get(key).and_then(|k| k.tasks.first_key_value())
+                    && let Some((position, held)) =
+                        level.keys.get(key).and_then(FairnessKeyTasks::first)
                 {
-                    return Some(NextTask { position: *position, key: key.clone() });
+                    let is_stored = held.offer.sequence > 0;
+                    return Some(NextTask { position: *position, key: key.clone(), is_stored });
                 }
             }
         }
@@ -122,8 +174,9 @@ impl WaitingTasks {
 
     /// The offer of the next task.
     pub(crate) fn peek(&self, next: &NextTask) -> Option<&Offer> {
-        let level = self.levels.get(&next.position.lane.priority)?;
-        level.keys.get(&next.key)?.tasks.get(&next.position).map(|held| &held.offer)
+        let key = self.levels.get(&next.position.lane.priority)?.keys.get(&next.key)?;
+        let tasks = if next.is_stored { &key.stored } else { &key.unstored };
+        tasks.get(&next.position).map(|held| &held.offer)
     }
 
     /// Removes a task and counts a turn of its key. `weight` is in thousandths.
@@ -131,7 +184,8 @@ impl WaitingTasks {
         let level = self.levels.get_mut(&next.position.lane.priority)?;
         let mut turn = None;
         let held = level.with(&next.key, |key| {
-            let held = key.tasks.remove(&next.position)?;
+            let held = key.tasks(next.is_stored).remove(&next.position)?;
+            key.was_last_unstored = !next.is_stored;
             turn = Some(key.pass);
             key.pass += (STRIDE / u64::from(weight.max(1))).max(1);
             Some(held)
@@ -140,18 +194,22 @@ impl WaitingTasks {
         let keys_max = 2 * level.turns.len() + IDLE_KEYS_MAX;
         if level.keys.len() > keys_max {
             let pass = level.pass;
-            level.keys.retain(|_, key| !key.tasks.is_empty() || key.pass > pass);
+            level.keys.retain(|_, key| key.len() > 0 || key.pass > pass);
         }
         if level.keys.len() > keys_max {
             // Most of these keys were used only once, such as keys that name a request. They lose at most their
             // next turn.
-            level.keys.retain(|_, key| !key.tasks.is_empty());
+            level.keys.retain(|_, key| key.len() > 0);
         }
-        self.record_removal(next.position.lane);
+        self.record_removal(&held.offer);
         Some(held)
     }
 
-    fn record_removal(&mut self, lane: Lane) {
+    fn record_removal(&mut self, offer: &Offer) {
+        let position @ BacklogPosition { lane, .. } = BacklogPosition::of(offer);
+        if offer.sequence == 0 {
+            self.arrivals.remove(&position);
+        }
         self.count -= 1;
         if let Some(count) = self.lanes.get_mut(&lane) {
             *count -= 1;
@@ -167,22 +225,20 @@ impl WaitingTasks {
     /// The key with the most tasks in the last priority, and their number.
     pub(crate) fn longest_of_last(&self) -> Option<(u8, Arc<str>, usize)> {
         let (priority, level) = self.levels.iter().rev().find(|(_, l)| !l.turns.is_empty())?;
-        let (key, state) = level.keys.iter().max_by_key(|(_, k)| k.tasks.len())?;
-        Some((*priority, key.clone(), state.tasks.len()))
+        let single = || level.turns.last().map(|(_, _, key)| (1, key.clone()));
+        let (count, key) = level.lengths.last().cloned().or_else(single)?;
+        Some((*priority, key, count))
     }
 
     /// The number of a key's tasks.
     pub(crate) fn of_key(&self, priority: u8, key: &str) -> usize {
-        self.levels.get(&priority).and_then(|l| l.keys.get(key)).map_or(0, |k| k.tasks.len())
+        self.levels.get(&priority).and_then(|l| l.keys.get(key)).map_or(0, FairnessKeyTasks::len)
     }
 
     /// The position of a key's last task that has a row in its shard.
     pub(crate) fn last_of(&self, priority: u8, key: &str) -> Option<BacklogPosition> {
         let key = self.levels.get(&priority)?.keys.get(key)?;
-        key.tasks
-            .last_key_value()
-            .map(|(position, _)| *position)
-            .filter(|position| position.sequence > 0)
+        key.stored.last_key_value().map(|(position, _)| *position)
     }
 
     /// Removes up to `count` of a key's last tasks that have rows.
@@ -190,14 +246,14 @@ impl WaitingTasks {
         let mut taken = Vec::new();
         let Some(level) = self.levels.get_mut(&priority) else { return taken };
         level.with(key, |key| {
-            while taken.len() < count
-                && key.tasks.last_key_value().is_some_and(|(position, _)| position.sequence > 0)
-            {
-                taken.extend(key.tasks.pop_last().map(|(_, held)| held.offer));
-            }
+            taken.extend(
+                std::iter::from_fn(|| key.stored.pop_last())
+                    .take(count)
+                    .map(|(_, held)| held.offer),
+            );
         });
         for offer in &taken {
-            self.record_removal(BacklogPosition::of(offer).lane);
+            self.record_removal(offer);
         }
         taken
     }
@@ -209,17 +265,15 @@ impl WaitingTasks {
             let keys: Vec<Arc<str>> = level.turns.iter().map(|(_, _, key)| key.clone()).collect();
             for key in keys {
                 level.with(&key, |key| {
-                    let (meant, rest) = std::mem::take(&mut key.tasks)
-                        .into_iter()
-                        .partition(|(_, held)| is_meant(&held.offer));
-                    key.tasks = rest;
-                    let meant: BTreeMap<BacklogPosition, WaitingTask> = meant;
-                    taken.extend(meant.into_values().map(|held| held.offer));
+                    for tasks in [&mut key.unstored, &mut key.stored] {
+                        let meant = tasks.extract_if(.., |_, held| is_meant(&held.offer));
+                        taken.extend(meant.map(|(_, held)| held.offer));
+                    }
                 });
             }
         }
         for offer in &taken {
-            self.record_removal(BacklogPosition::of(offer).lane);
+            self.record_removal(offer);
         }
         taken
     }
@@ -228,25 +282,46 @@ impl WaitingTasks {
     pub(crate) fn is_sticky(&self) -> bool {
         let first = |level: &PriorityLevel| {
             let (_, _, key) = level.turns.first()?;
-            let (_, held) = level.keys.get(key)?.tasks.first_key_value()?;
+            let (_, held) = level.keys.get(key)?.first()?;
             Some(held.offer.sticky)
         };
         self.levels.values().filter_map(first).any(|sticky| sticky)
     }
 
-    /// True if there are tasks that no shard's backlog has, such as queries. They come first among those of their key.
+    /// True if there are tasks that no shard's backlog has, such as queries.
     pub(crate) fn has_tasks_without_row(&self) -> bool {
-        self.levels.values().flat_map(|level| &level.turns).any(|(_, sequence, _)| *sequence == 0)
+        !self.arrivals.is_empty()
     }
 
-    /// When the oldest task was scheduled. For queries, when they were offered.
-    pub(crate) fn oldest(&self) -> Option<Time> {
-        let keys = self.levels.values().flat_map(|level| level.keys.values());
-        keys.filter_map(|key| key.tasks.first_key_value())
-            .map(|(position, held)| match position.sequence {
-                0 => held.since,
-                nanos => Time::from_nanos(nanos),
-            })
-            .min()
+    /// True if the task whose turn it is in some priority was scheduled before this time. It visits no other key.
+    pub(crate) fn has_next_from_before(&self, time: Time) -> bool {
+        let oldest = |level: &PriorityLevel| level.keys.get(&level.turns.first()?.2)?.oldest();
+        self.levels.values().filter_map(oldest).any(|at| at < time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{T0, offer};
+
+    #[test]
+    fn longest_key_is_known_after_each_change_and_single_tasks_need_no_entry() {
+        let mut waiting = WaitingTasks::default();
+        let mut add =
+            |n, key: &str| waiting.insert(WaitingTask { offer: offer(1, n, 3, key), since: T0 });
+        (0..1_000).for_each(|n| add(n, &n.to_string()));
+        (0..5).for_each(|n| add(1_000 + n, ["long", "short"][usize::from(n > 2)]));
+        let longest = |waiting: &WaitingTasks| {
+            waiting.longest_of_last().map(|(_, key, n)| format!("{key} {n}"))
+        };
+        assert_eq!(
+            (longest(&waiting).as_deref(), waiting.levels[&3].lengths.len()),
+            (Some("long 3"), 2)
+        );
+        assert_eq!(waiting.take_last(3, &"long".into(), 2).len(), 2);
+        assert_eq!(longest(&waiting).as_deref(), Some("short 2"));
+        waiting.take_all(|offer| offer.priority.fairness_key.len() > 3);
+        assert_eq!(longest(&waiting).as_deref(), Some("999 1"));
     }
 }
