@@ -1,6 +1,7 @@
 //! The times of a schedule: calendars, intervals and cron strings, without exclusions.
 
 mod calendar;
+mod excluded;
 mod text;
 
 use everspan_proto::schedule::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
@@ -23,7 +24,9 @@ const EXCLUDED_MAX: u32 = 2 * 7 * 24 * 60 * 60;
 /// Budget of a search for excluded times. Each of them costs as much as the spec has parts. So a spec of one
 /// calendar and one exclusion skips as many as in the Temporal server.
 pub const SEARCH_MAX: u32 = 2 * EXCLUDED_MAX;
-/// Most calendars, intervals and exclusions of a spec, together.
+/// Excluded times in a row that a search tries one by one, before it skips whole spans of them.
+const TRIED_MAX: u32 = 64;
+/// Most calendars, intervals and exclusions of a spec, together. It must not exceed 128: see [`excluded`].
 const PARTS_MAX: usize = 100;
 /// Most ranges in one field of a calendar.
 const RANGES_MAX: usize = 100;
@@ -149,6 +152,7 @@ impl Spec {
         let after = i64::try_from(after.as_nanos() / SECOND_U64).unwrap_or(i64::MAX);
         // The first second of the range counts.
         let mut nominal = after.max(self.start - 1);
+        let (mut spans, mut tried) = (excluded::ExcludedSpans::new(self), 0);
         while *left > 0 {
             nominal = match self.next_candidate(nominal) {
                 Some(next) if !self.is_past(next) => next,
@@ -156,6 +160,11 @@ impl Spec {
             };
             if !self.is_excluded(nominal, cost, left) {
                 return Ok(self.due_time(seed, nominal));
+            }
+            tried += 1;
+            if tried >= TRIED_MAX {
+                nominal = spans.end(nominal);
+                *left = left.saturating_sub(spans.take_cost().saturating_mul(cost));
             }
         }
         Err(TooManyExcluded)

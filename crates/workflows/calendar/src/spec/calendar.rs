@@ -4,6 +4,7 @@ use everspan_proto::schedule::{Range, StructuredCalendarSpec};
 
 use super::YEAR_MAX;
 use crate::{
+    civil,
     literal::{self, DateTimePattern},
     zone::Zone,
 };
@@ -55,6 +56,15 @@ impl Calendar {
 
     fn has_year(&self, year: i64) -> bool {
         self.years.is_empty() || self.years.iter().any(|range| has(range, year))
+    }
+
+    pub(super) fn has_date(&self, date: civil::Date, weekday: i64) -> bool {
+        self.has_month(date.year, date.month) && self.has_day(date.day, weekday)
+    }
+
+    /// The matching seconds in a minute of a matching day, a bit for each.
+    pub(super) fn seconds_of(&self, minute: i64) -> u64 {
+        if bit(self.hour, minute / 60) && bit(self.minute, minute % 60) { self.second } else { 0 }
     }
 
     /// True if a local time matches, in seconds.
