@@ -8,6 +8,7 @@ use crate::common;
 use std::{sync::Arc, time::Duration};
 
 use allocation_counter::{AllocationInfo, measure};
+use bytes::Bytes;
 use common::{NAMESPACE, RUN, TestRun, command, execution, queue, seconds, sticky};
 use everspan_execution::{
     message::{Body, Message},
@@ -25,6 +26,7 @@ use everspan_proto::{
     common::{ActivityType, Payload, Payloads, WorkflowType},
     deployment::WorkerDeploymentOptions,
     enums::{CommandType, VersioningBehavior, WorkerVersioningMode, WorkflowIdConflictPolicy},
+    failure::Failure,
     history::HistoryEvent,
     nexus_api as nexus,
     workflow::OnConflictOptions,
@@ -33,6 +35,7 @@ use everspan_proto::{
         update_activity_options_request,
     },
 };
+use everspan_shard::StuckFacts;
 use everspan_types::{
     Poller, QueueRoute, Routing, RunId, StartedTask, TaskRef, Version, VersionTarget,
 };
@@ -149,6 +152,77 @@ fn paused_and_reset_together(count: usize) -> AllocationInfo {
         test_run.call(unpause).unwrap();
         test_run.call(reset).unwrap();
     })
+}
+
+/// Starts the activities that were offered since the last call, and returns their tokens.
+fn take_activities(test_run: &mut TestRun) -> Vec<Bytes> {
+    let poller = Poller { queue: "q".into(), identity: "7@host".into(), ..Poller::default() };
+    let tasks = std::mem::take(&mut test_run.offers).into_iter().map(|offer| offer.task);
+    let tokens = tasks.filter(|task| matches!(task, TaskRef::Activity { .. })).map(|task| {
+        match test_run.take(&task, &poller) {
+            Ok(StartedTask::Activity(task)) => task.task_token,
+            other => panic!("{other:?}"),
+        }
+    });
+    tokens.collect()
+}
+
+/// Lets time pass, wakes the run, and returns the shard's facts about stuck runs. It tracks them from then on.
+fn facts_after(test_run: &mut TestRun, seconds: u64) -> StuckFacts {
+    test_run.now = test_run.now + Duration::from_secs(seconds);
+    let out = test_run.run.wake(&mut test_run.shard, test_run.now);
+    test_run.commit(out);
+    let (shard, now) = (&mut test_run.shard, test_run.now);
+    let find = || shard.summaries.stuck(&shard.store, &shard.limits, now, Some(NAMESPACE)).unwrap();
+    std::iter::repeat_with(find).take(9).flatten().next().unwrap()
+}
+
+fn long_attempts(count: usize) -> AllocationInfo {
+    let mut test_run = with_activities(count);
+    let tokens = take_activities(&mut test_run);
+    assert_eq!(facts_after(&mut test_run, 40).workers.len(), 1);
+    let (beats_at, cost) = (
+        test_run.now,
+        measure(|| {
+            for task_token in tokens {
+                test_run
+                    .call(api::RecordActivityTaskHeartbeatRequest {
+                        task_token,
+                        ..Default::default()
+                    })
+                    .unwrap();
+            }
+        }),
+    );
+    assert!(facts_after(&mut test_run, 1).workers[0].attempt.last_sign >= beats_at);
+    cost
+}
+
+/// The run is reported a second after the failures at the latest.
+fn failing_activities(count: usize) -> AllocationInfo {
+    let mut test_run = with_activities(count);
+    let mut cost = AllocationInfo::default();
+    for _ in 0..2 {
+        assert!(facts_after(&mut test_run, 20).report.failing.is_empty());
+        let tokens = take_activities(&mut test_run);
+        assert_eq!(tokens.len(), count);
+        cost = measure(|| {
+            for task_token in tokens {
+                let failure = Some(Failure { message: "refused".into(), ..Failure::default() });
+                test_run
+                    .call(api::RespondActivityTaskFailedRequest {
+                        task_token,
+                        failure,
+                        ..Default::default()
+                    })
+                    .unwrap();
+            }
+        });
+    }
+    let due = test_run.run.state().info.wake_at.unwrap();
+    assert!(due <= test_run.now + Duration::from_secs(1));
+    assert_eq!(facts_after(&mut test_run, 1).report.failing.len(), 1);
+    cost
 }
 
 /// Each activity completes before the next one starts, and the workflow handles each result.
@@ -392,7 +466,7 @@ fn of_a_version(count: usize) -> AllocationInfo {
 
 #[test]
 fn allocations_grow_linearly_with_the_work_of_a_run() {
-    let cases: [(&str, fn(usize) -> AllocationInfo); 13] = [
+    let cases: [(&str, fn(usize) -> AllocationInfo); 15] = [
         ("activities that are scheduled together", scheduled_together),
         ("activities that their worker gets at once", scheduled_eagerly),
         ("activities whose options change together", changed_together),
@@ -400,6 +474,8 @@ fn allocations_grow_linearly_with_the_work_of_a_run() {
         ("activities that are done one by one", done_one_by_one),
         ("activities that are completed by their IDs", completed_by_name),
         ("activities that end with their run", given_up_together),
+        ("heartbeats of long attempts", long_attempts),
+        ("activities that keep failing", failing_activities),
         ("timers", timers),
         ("signals", signals),
         ("starts that attach to an open run", attached_starts),

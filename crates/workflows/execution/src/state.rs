@@ -139,6 +139,8 @@ pub struct State {
     /// Updates that are not accepted yet. The registry itself is only in memory; loading a run restores just the
     /// updates whose admission is in the history.
     pub registry: Registry,
+    /// When a change last looked at all activities. It is only in memory.
+    pub last_review: failing::LastReview,
 }
 
 /// A running user timer.

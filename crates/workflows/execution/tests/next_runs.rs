@@ -155,6 +155,7 @@ const STATE: &[(Fates, &[&str])] = &[
             "buffered",
             "updates",
             "registry",
+            "last_review",
             "schedule",
             "standalone_activity",
             "worker_sdk",
@@ -284,7 +285,7 @@ fn state(first: &State, last: &State, next: &State) -> Vec<Part> {
         info, activities, timers, signal_requests, attached_requests, buffered, children, external_signals,
         external_cancels, nexus, callbacks, deliveries, updates, schedule, standalone_activity,
         worker_sdk, activity_workers, nexus_contexts, standalone_operation, versioning, external_payloads, time_skipping, import,
-        registry, foreign, control_queues, streaks, permits, ancestry, debounce_gates,
+        registry, last_review, foreign, control_queues, streaks, permits, ancestry, debounce_gates,
     }: first, last, next)
 }
 

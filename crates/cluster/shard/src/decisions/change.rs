@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use everspan_execution::{
     self as execution, Measurement, TaskChange, Transaction, Transition, invariants::HistoryEnd,
+    state::failing::Review,
 };
 use everspan_proto::history::HistoryEvent;
 use everspan_storage::Batch;
@@ -157,7 +158,13 @@ impl Run {
         }
         out.effects.extend(t.cancel_commands.iter().cloned().map(Effect::CancelAttempt));
         self.record_wake(shard, t.next_worker_check, &mut out.batch);
-        let has_other_waits = self.state.permits.touched_keys().next().is_some()
+        let review = self.state.review();
+        let may_have_other_waits = match review {
+            Review::Unneeded => self.state.permits.touched_keys().next().is_some(),
+            Review::Deferred => false,
+            Review::Done => true,
+        };
+        let has_other_waits = may_have_other_waits
             && self.record.as_ref().is_some_and(|r| list_record::has_other_waits(r, &self.state));
         self.record_rows(shard, out);
         if has_other_waits {
@@ -166,7 +173,9 @@ impl Run {
             self.record_visibility(shard, t, &mut out.batch);
         }
         failpoint("recorded", self.workflow_id());
-        shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
+        if review != Review::Deferred {
+            shard.summaries.stuck.record(&self.state, shard.store.view.protocol());
+        }
         warnings::check(shard, &self.state.info, t);
         if t.closed {
             shard.store.seal_later(&self.state.info);

@@ -56,6 +56,36 @@ const FAILING_TIME_THRESHOLD: Duration = Duration::from_secs(10);
 /// Minimum time for which an attempt must send heartbeats before its activity counts as recovered.
 const RECOVERY_TIME_MIN: Duration = Duration::from_secs(30);
 
+/// A run with more activities is reviewed as a whole only once in [`REVIEW_INTERVAL`]. Otherwise the cost of a fan-out
+/// would grow with its square.
+const REVIEWED_AT_ONCE_MAX: usize = 64;
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a change has looked at all of a run's activities.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Review {
+    /// Those that it touched were enough.
+    #[default]
+    Unneeded,
+    /// The run is woken for that within a second. Until then, summaries of its activities may be outdated.
+    Deferred,
+    Done,
+}
+
+/// The review in a run's last change, and when its last whole one was. It is not stored, and takes no part in
+/// comparisons.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LastReview {
+    outcome: Review,
+    done_at: Option<Time>,
+}
+
+impl PartialEq for LastReview {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
 /// True if the running attempt has sent heartbeats for twice the average time between the failures.
 fn has_recovered(activity: &Activity, failures: u32, lost: Duration) -> bool {
     let (Some(started), Some(heartbeat)) = (&activity.started, activity.last_heartbeat_time) else {
@@ -147,12 +177,24 @@ impl State {
         list.is_some_and(|list| list.contains(&json_string(value)))
     }
 
+    /// Whether the last change has looked at all of the run's activities.
+    #[must_use]
+    pub fn review(&self) -> Review {
+        self.last_review.outcome
+    }
+
     /// Updates [`ATTRIBUTE`]. Call it at the end of each change, before the state is encoded. Returns the time, by the
     /// node's clock, at which a running attempt or blocked updates will have lasted long enough to report, so that the
     /// run can be woken then.
     pub(crate) fn report_problems(&mut self, now: Time, limits: &Limits) -> Option<Time> {
         let long = limits.unpolled_task_wait_max;
-        self.drop_ended_streaks();
+        let is_large = self.activities.len() > REVIEWED_AT_ONCE_MAX && self.is_active();
+        let next_review = self.last_review.done_at.map(|at| at + REVIEW_INTERVAL);
+        let deferred_until = next_review.filter(|at| is_large && now < *at);
+        if deferred_until.is_none() {
+            self.drop_ended_streaks();
+        }
+        self.last_review.outcome = Review::Unneeded;
         let is_reported = self.info.search_attributes.indexed_fields.contains_key(ATTRIBUTE);
         let long_at = |activity: &Activity| {
             let started = activity.started.as_ref().filter(|_| activity.paused.is_none())?;
@@ -167,6 +209,7 @@ impl State {
             && !is_near_limit
             && self.info.wake_at.is_some()
             && self.streaks.is_empty()
+            && !(is_large && self.permits.touched_keys().next().is_some())
             && !self.activities.changed_values().any(matters)
             && !self.nexus.changed_values().any(|operation| operation.failing_since().is_some())
         {
@@ -176,6 +219,10 @@ impl State {
                 .filter_map(long_at)
                 .min()
                 .map(|t| self.wall_clock(t));
+        }
+        if let Some(at) = deferred_until {
+            self.last_review.outcome = Review::Deferred;
+            return Some(self.wall_clock(at));
         }
         let (mut words, mut next) = (Vec::new(), None);
         if self.is_active() {
@@ -204,6 +251,7 @@ impl State {
         }
         words.extend((is_near_limit && self.is_running()).then(|| NEAR_LIMIT.to_owned()));
         self.set_problems(&words);
+        self.last_review = LastReview { outcome: Review::Done, done_at: Some(now) };
         next.map(|at| self.wall_clock(at))
     }
 

@@ -43,5 +43,5 @@ savepoints! {
     maps: activities timers signal_requests attached_requests buffered children external_signals external_cancels nexus callbacks
         control_queues deliveries foreign updates streaks nexus_contexts permits standalone_activity;
     rest: info schedule worker_sdk activity_workers standalone_operation versioning external_payloads time_skipping import
-        ancestry debounce_gates registry;
+        ancestry debounce_gates registry last_review;
 }
