@@ -25,6 +25,7 @@ mod executions;
 mod failures;
 mod first;
 mod history;
+mod history_file;
 mod home;
 mod keys;
 mod namespaces;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use everspan_history::{HistoryPager, RunSteps};
 use everspan_proto::history::HistoryEvent;
 use everspan_types::error_text::ARCHIVED_WITHOUT_HISTORY;
+use futures::{Stream, stream};
 use tonic::Status;
 
 use crate::{
@@ -38,6 +39,16 @@ async fn forward(visit: &Visit, pager: &mut HistoryPager) -> EventPage {
 
 async fn backward(visit: &Visit, pager: &mut HistoryPager) -> EventPage {
     pager.backward(|request| async move { visit.call(&request).await }).await
+}
+
+/// Fetches a run's history page by page, as the stream is read.
+pub(crate) fn pages(
+    visit: Visit,
+    run: &RunName,
+) -> impl Stream<Item = Result<Vec<HistoryEvent>, Status>> + use<> {
+    stream::try_unfold((visit, pager(run, PAGE, Bytes::new())), |(visit, mut pager)| async move {
+        Ok(forward(&visit, &mut pager).await?.map(|events| (events, (visit, pager))))
+    })
 }
 
 /// Fetches a run's latest history events, newest first.

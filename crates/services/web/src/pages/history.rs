@@ -1,18 +1,16 @@
-//! The history of a run: a page of its events, one event in full, and all of it as a file.
+//! The history of a run: a page of its events, and one event in full.
 
 use actix_web::{HttpResponse, web};
 use everspan_history::RunSteps;
-use everspan_proto::history::{History, HistoryEvent};
+use everspan_proto::history::HistoryEvent;
 use everspan_types::Time;
 use maud::{Html, html};
-use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage};
 use tonic::Status;
 
 use crate::{
     answer,
     extract::Segments,
-    fetch::{reader, watch},
+    fetch::reader,
     paths::{self, Address, ROOT},
     pieces::{text, time},
     problem::Problem,
@@ -36,7 +34,7 @@ const DATA_MAX: usize = 16 << 10;
 pub(super) fn mount(config: &mut web::ServiceConfig) {
     let run = format!("{ROOT}/{{namespace}}/workflows/{{id}}/{{run}}");
     config
-        .route(&format!("{run}/history.json"), web::get().to(download))
+        .route(&format!("{run}/history.json"), web::get().to(super::history_file::download))
         .route(&format!("{run}/data/{{event}}"), web::get().to(data));
 }
 
@@ -315,32 +313,6 @@ async fn data(Segments([namespace, id, run, event]): Segments<4>, visit: Visit) 
     }
 }
 
-/// The whole history as JSON, in the form that SDKs replay.
-async fn download(run: RunName, visit: Visit) -> HttpResponse {
-    match whole(&visit, &run).await {
-        Ok(text) => {
-            let name = format!("{}.json", text::head(&run.id, 100));
-            answer::file(&visit, "application/json", Some(&name), text)
-        }
-        Err(problem) => answer::plain(&visit, &problem.screen()),
-    }
-}
-
-async fn whole(visit: &Visit, run: &RunName) -> Result<String, Problem> {
-    let described = watch::describe(visit, run).await?;
-    let length = described.workflow_execution_info.map_or(0, |info| info.history_length);
-    let events = reader::range(visit, run, 1, length).await?;
-    json(&History { events }).map_err(|reason| Status::internal(reason).into())
-}
-
-fn json(history: &History) -> Result<String, String> {
-    let pool = DescriptorPool::decode(everspan_proto::DESCRIPTORS).map_err(|e| e.to_string())?;
-    let kind = pool.get_message_by_name("temporal.api.history.v1.History").ok_or("no History")?;
-    let message =
-        DynamicMessage::decode(kind, &*history.encode_to_vec()).map_err(|e| e.to_string())?;
-    serde_json::to_string(&message).map_err(|e| e.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -386,12 +358,5 @@ mod tests {
         );
         assert!(html.contains("&lt;i&gt;Pay") && !html.contains("<i>Pay"));
         assert!(html.contains("id=\"e4\" class=\"minor\""));
-    }
-
-    #[test]
-    fn history_download_uses_json_format_of_sdks() {
-        let text = json(&History { events: vec![scheduled(5, 0, "Pay")] }).unwrap();
-        assert!(text.starts_with(r#"{"events":[{"eventId":"5","eventTime":"#), "{text}");
-        assert!(text.contains(r#""activityTaskScheduledEventAttributes":{"activityId":"5","activityType":{"name":"Pay"}"#));
     }
 }
