@@ -587,6 +587,7 @@ def test_directories_several_files_and_standard_input_are_applied(shop: Namespac
     run_everspan("apply", folder, *flags).check_returncode()
     assert "[schedules" in other.export() and "[schedules" not in shop.export()
     assert "larger than 8 MiB" in shop.apply("#" * (9 << 20), code=1)
+    assert "more than 500000 comma" in shop.apply(f"a = [{'1,' * 4_000_000}]", code=1)
 
 
 def test_temporal_server_gets_what_it_supports(tmp_path: pathlib.Path) -> None:

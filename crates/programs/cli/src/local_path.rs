@@ -11,6 +11,8 @@ use clap::{
 };
 
 const TOML_BYTES_MAX: usize = 8 << 20;
+/// An element of an array may have two bytes in the file, and takes several hundred in memory.
+const TOML_COMMAS_MAX: usize = 500_000;
 
 /// Shells do not expand `~` in `--flag=~/path`, in quotes, or in environment files.
 fn expanding_parser() -> impl TypedValueParser<Value = PathBuf> {
@@ -46,7 +48,13 @@ pub(crate) fn read_toml(source: impl Read) -> std::io::Result<String> {
             TOML_BYTES_MAX >> 20
         )));
     }
-    read_text(&raw[..])
+    let text = read_text(&raw[..])?;
+    if text.matches(',').count() > TOML_COMMAS_MAX {
+        return Err(std::io::Error::other(format!(
+            "it has more than {TOML_COMMAS_MAX} comma-separated values"
+        )));
+    }
+    Ok(text)
 }
 
 /// True for the metadata files that macOS adds to folders and archives.
