@@ -249,7 +249,6 @@ async def report(options: argparse.Namespace, directory: Path) -> None:
             settings: dict[str, object] = {"NAMESPACES_RETENTION": "365d"}
             settings |= {
                 "SHARDS_COUNT": options.shards,
-                "LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX": 0,
             }
             binary, is_single = str(shutil.which(server)), options.nodes == 1
             with closing(LocalCluster(binary, own, ports, settings, is_single)) as cluster:

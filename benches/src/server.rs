@@ -179,15 +179,6 @@ impl Server {
         Self::launch(options, location, shards, nodes, settings, |binary, _| Command::new(binary))
     }
 
-    /// Like [`Server::start_nodes`] on a disk, with all nodes confined to a list of CPU cores such as `0-3`.
-    pub(crate) fn start_on_cores(options: &Options, nodes: u16, cores: &str) -> Result<Self> {
-        Self::launch(options, DataLocation::Disk, options.shards, nodes, &[], |binary, _| {
-            let mut taskset = Command::new("taskset");
-            taskset.args(["-c", cores]).arg(binary);
-            taskset
-        })
-    }
-
     /// Starts nodes with the command that `program` makes of the binary and of the folder for data.
     fn launch(
         options: &Options,
@@ -215,7 +206,6 @@ impl Server {
             .args(["--shards", &shards.to_string(), "--data-dir"])
             .arg(data.path().join("data"))
             // By default a namespace may list ten times a second.
-            .env("EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX", "0")
             // Unlike SDKs, a bare client does not repeat a call that waited on a connection when it was retired.
             .env("EVERSPAN_GRPC_CONNECTION_AGE_MS_MAX", "0")
             .envs(settings.iter().copied())

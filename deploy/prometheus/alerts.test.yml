@@ -56,6 +56,7 @@ tests:
       - {series: 'everspan_checkpoint_seconds_count{job="everspan", instance="a"}', values: 0+30x30}
       - {series: 'everspan_limited_calls_total{job="everspan", instance="a", namespace="payments", limit="starts"}', values: 0+120x30}
       - {series: 'everspan_overload_rejections_total{job="everspan", instance="a", namespace="payments"}', values: 0+120x30}
+      - {series: 'everspan_timer_delay_seconds{job="everspan", instance="a"}', values: 90x30}
       - {series: 'everspan_task_backlog{job="everspan", instance="a", namespace="payments", queue="cards", kind="activity"}', values: 7x30}
       - {series: 'everspan_stuck_executions{job="everspan", instance="a", namespace="payments", cause="no_worker"}', values: 7x30}
       - {series: 'everspan_cut_off{job="everspan", instance="a", namespace="payments", list="stuck"}', values: 1x30}
@@ -95,6 +96,7 @@ tests:
           - {labels: '{alertname="EverspanSlowCheckpoints"}', value: 1}
           - {labels: '{alertname="EverspanSlowSyncs"}', value: 1}
           - {labels: '{alertname="EverspanTasksWait"}', value: 1}
+          - {labels: '{alertname="EverspanTimersLate"}', value: 1}
           - {labels: '{alertname="EverspanTlsFailures"}', value: 1}
     alert_rule_test:
       - eval_time: 25m

@@ -261,6 +261,13 @@ groups:
         annotations:
           summary: "Namespace {{ $labels.namespace }} overloads the cluster: {{ $value | humanize }} calls per second are rejected"
 
+      - alert: EverspanTimersLate
+        expr: everspan_timer_delay_seconds > 30
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} fires timers {{ $value | humanizeDuration }} late"
+
       - alert: EverspanTasksWait
         # The series move to another node with the lead of the meta group. The window bridges the gap.
         # Only a primary hands out tasks.

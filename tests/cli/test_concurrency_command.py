@@ -40,6 +40,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
         **admin_key_setting(directory, ADMIN_KEY),
         "EVERSPAN_AUDIT_FILE": str(directory / "audit.log"),
         "EVERSPAN_CONCURRENCY_LIMITS_CREATE": DECLARED,
+        "EVERSPAN_LIMITS_BATCH_EXECUTIONS_PER_SECOND_MAX": "50",
     }
     with own:
         yield own

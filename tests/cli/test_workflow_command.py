@@ -348,12 +348,12 @@ async def test_a_reset_checks_more_than_a_page_of_runs(own: Cli, name: str) -> N
     assert "105 of 105 runs" in asked.stderr and "were checked" not in asked.stderr, asked.stderr
 
 
-def test_a_high_batch_rate_names_its_cap(own: Cli, name: str) -> None:
-    for rate, is_capped in [("50", False), ("5000", True)]:
-        these = ("-q", f"TaskQueue = '{name}'", "--yes", "--address", own.address)
-        done = harness.run_everspan("workflow", "cancel", *these, "--rps", rate)
-        assert done.returncode == 0
-        assert ("limits.batch_executions_per_second_max" in done.stderr) == is_capped
+def test_a_batch_job_has_only_the_rate_that_it_asks_for(own: Cli, name: str) -> None:
+    for flags, rate in [((), "as idle capacity allows"), (("--rps", "5000"), "5000 per second")]:
+        these = ("-q", f"TaskQueue = '{name}'", "--yes", *flags)
+        job = own.json("workflow", "cancel", *these)["batchJobId"]
+        shown = harness.run_everspan("batch", "describe", "--job-id", job, "--address", own.address)
+        assert rate in shown.stdout, shown
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

@@ -41,8 +41,6 @@ SEARCH_ATTRIBUTES = {"EverspanKeyword": "Keyword", "EverspanInt": "Int"}
 HOUR_MS = "3600000"
 # Every server gets these, unless its test sets another value.
 SETTINGS = {
-    # Tests list workflows more often than the default allows.
-    "EVERSPAN_LIMITS_VISIBILITY_REQUESTS_PER_SECOND_MAX": "0",
     # These timers change what clients see, and would fire only on a slow machine.
     "EVERSPAN_GRPC_CONNECTION_AGE_MS_MAX": HOUR_MS,
     "EVERSPAN_HTTP_IDLE_MS_MAX": HOUR_MS,

@@ -19,7 +19,7 @@ use everspan_clock::monotonic_time;
 use everspan_execution::state::Info;
 use everspan_memory::{Claim, Fill, Pool, Pressure, budget};
 use everspan_storage::Batch;
-use everspan_types::{Offer, Poller, Result, StartedTask};
+use everspan_types::{NamespaceId, Offer, Poller, Result, StartedTask};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
@@ -32,7 +32,7 @@ pub(crate) use self::{
 use crate::{
     replica::message::{Driver, FromResponse, Input, RunInput, ShardResponse},
     telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
-    turns::TurnTicket,
+    turns::{TurnTicket, WorkerShares},
     usage::load::LoadMeter,
 };
 
@@ -117,6 +117,7 @@ impl Caller {
 pub(crate) struct Server {
     /// True if several namespaces share the node, so scans and timers work in shorter steps. See [`Driver::is_shared`].
     is_shared: bool,
+    shares: Arc<WorkerShares>,
     brokers: Brokers,
     load: Arc<LoadMeter>,
     traffic: Arc<Traffic>,
@@ -161,6 +162,10 @@ impl Driver for Server {
 
     fn is_shared(&self) -> bool {
         self.is_shared
+    }
+
+    fn is_saturated(&self, namespace: NamespaceId) -> bool {
+        self.shares.is_saturated(namespace)
     }
 
     fn reserve_poll(&self, offer: &Offer) -> Option<(Poller, Caller)> {

@@ -181,7 +181,8 @@ pub use telemetry::{
     unsent_statistics::UnsentStatistics,
 };
 pub use turns::{
-    is_overload_error, overload_error, overloaded_leaders::OverloadPause, record_slow_intake,
+    OVERLOAD_MESSAGE, is_overload_error, overload_error, overloaded_leaders::OverloadPause,
+    record_slow_intake,
 };
 pub use usage::{
     admission::{Admission, StartEffect},

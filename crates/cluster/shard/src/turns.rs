@@ -5,14 +5,19 @@
 //! scan ─▶ mailbox ─▶ ScanTurns ─▶ short step    one step at a time on each thread, between the calls
 //! ```
 //!
-//! The same queues protect an overloaded node: they reject new work that cannot finish before its deadline.
+//! The same queues protect an overloaded node: they reject new work that cannot finish before its deadline, and keep
+//! most of the time for work in progress.
 //!
-//! [`calls`], [`new_work`], [`overloaded_leaders`] and [`scans`] decide, and are pure. This module has the clock, the lock and the channels.
+//! [`calls`], [`new_work`], [`worker_share`], [`overloaded_leaders`] and [`scans`] decide, and are pure. This module,
+//! [`workers`] and [`searches`] have the clock, the locks and the channels.
 
 mod calls;
 mod new_work;
 pub(crate) mod overloaded_leaders;
 pub(crate) mod scans;
+pub(crate) mod searches;
+mod worker_share;
+mod workers;
 
 use std::{
     num::NonZeroUsize,
@@ -29,10 +34,8 @@ use everspan_types::{Error, NamespaceId, Result};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
-use self::{
-    calls::{CallDelay, CallTurns, TurnOffer},
-    new_work::WaitLimits,
-};
+use self::calls::{CallDelay, CallLoad, CallTurns, TurnOffer};
+pub(crate) use self::{new_work::NewWork, worker_share::TASK_WAIT_MAX, workers::WorkerShares};
 use crate::metrics;
 
 /// In fair scheduling, a request costs as much as one more small call for every this many bytes.
@@ -46,13 +49,17 @@ pub fn record_slow_intake() {
     SLOW_INTAKES.fetch_add(1, Ordering::Relaxed);
 }
 
+/// The message of [`overload_error`].
+pub const OVERLOAD_MESSAGE: &str =
+    "the server is overloaded by calls of this namespace; retry later";
+
 /// The error of a call that was rejected because its namespace sends more than a node can do.
 #[must_use]
 pub fn overload_error() -> Error {
     Error::ResourceExhausted {
         cause: ResourceExhaustedCause::SystemOverloaded,
         scope: ResourceExhaustedScope::Namespace,
-        message: "the server is overloaded by calls of this namespace; retry later".into(),
+        message: OVERLOAD_MESSAGE.into(),
     }
 }
 
@@ -84,6 +91,16 @@ impl Turns {
         Self(Arc::new(Mutex::new(CallTurns::new(2 * threads.max(2)).with_batching())))
     }
 
+    /// Creates a scheduler whose namespaces share nothing. Only [`Self::set_places`] limits them.
+    fn with_places() -> Self {
+        Self(Arc::new(Mutex::new(CallTurns::new(1 << 20))))
+    }
+
+    /// Sets how many calls of a namespace's new work may be in progress. Call it before each [`Self::take`].
+    fn set_places(&self, namespace: NamespaceId, places: usize) {
+        self.0.lock().limit_new_work(namespace, places);
+    }
+
     /// Records a request of a namespace. Returns true if it needs fair scheduling, because another namespace is active.
     pub(crate) fn record_request(&self, now: Duration, namespace: NamespaceId) -> bool {
         self.0.lock().record_request(now, namespace)
@@ -94,13 +111,12 @@ impl Turns {
         self.0.lock().is_shared(now)
     }
 
-    /// The namespace whose new work overloads this node, if any.
+    /// The namespace whose new work keeps being rejected, if any.
     pub(crate) fn overloading(&self) -> Option<NamespaceId> {
         self.0.lock().overloading(monotonic_time())
     }
 
-    /// Waits until a call with a request of `bytes` bytes may go to its shard. For new work, `time_left` is the time
-    /// until its deadline.
+    /// Waits until a call with a request of `bytes` bytes may go to its shard.
     ///
     /// # Errors
     /// [`overload_error`] if too many calls of the namespace wait, or new work would wait too long.
@@ -108,16 +124,16 @@ impl Turns {
         &self,
         namespace: NamespaceId,
         bytes: usize,
-        time_left: Option<Duration>,
+        work: Option<NewWork>,
     ) -> Result<CallTurn> {
-        let (cost, arrived) = (1 + bytes / BYTES_PER_COST, monotonic_time());
-        let ((sender, receiver), limits) = (oneshot::channel(), time_left.map(WaitLimits::of));
-        let offer = self.0.lock().arrive(arrived, namespace, (cost, limits), sender);
+        let load = CallLoad { cost: 1 + bytes / BYTES_PER_COST, is_new_work: work.is_some() };
+        let ((sender, receiver), arrived) = (oneshot::channel(), monotonic_time());
+        let offer = self.0.lock().arrive(arrived, namespace, (load.cost, work), sender);
         match offer {
-            TurnOffer::Now => Ok(self.turn(namespace, cost)),
+            TurnOffer::Now => Ok(self.turn(namespace, load)),
             TurnOffer::Later => {
-                let turn = match limits {
-                    Some(limits) => timeout(limits.max, receiver).await.ok().and_then(Result::ok),
+                let turn = match work {
+                    Some(work) => timeout(work.max, receiver).await.ok().and_then(Result::ok),
                     None => receiver.await.ok(),
                 };
                 metrics::record_turn_wait(monotonic_time().saturating_sub(arrived));
@@ -127,28 +143,39 @@ impl Turns {
         }
     }
 
-    fn turn(&self, namespace: NamespaceId, cost: usize) -> CallTurn {
+    /// Takes one of a namespace's places in a scheduler from [`Self::with_places`], if it is free and nobody waits.
+    fn try_take(&self, namespace: NamespaceId, places: usize) -> Option<CallTurn> {
+        let mut calls = self.0.lock();
+        calls.limit_new_work(namespace, places);
+        let call = (1, Some(NewWork::of(0, Duration::ZERO)));
+        let is_admitted = calls.admits_new_work(namespace)
+            && calls.arrive(monotonic_time(), namespace, call, oneshot::channel().0)
+                == TurnOffer::Now;
+        is_admitted.then(|| self.turn(namespace, CallLoad { cost: 1, is_new_work: true }))
+    }
+
+    fn turn(&self, namespace: NamespaceId, load: CallLoad) -> CallTurn {
         let slow_intakes = SLOW_INTAKES.load(Ordering::Relaxed);
-        CallTurn { turns: Some(self.clone()), namespace, cost, slow_intakes, delay: None }
+        CallTurn { turns: Some(self.clone()), namespace, load, slow_intakes, delay: None }
     }
 
     /// Records that a call is no longer in progress, and admits the waiting calls that may go now.
-    fn end(&self, namespace: NamespaceId, cost: usize, delay: Option<CallDelay>) {
+    fn end(&self, namespace: NamespaceId, load: CallLoad, delay: Option<CallDelay>) {
         let now = monotonic_time();
-        let mut ended = Some((namespace, cost, delay));
+        let mut ended = Some((namespace, load, delay));
         loop {
             let next = {
-                let mut turns = self.0.lock();
-                if let Some((namespace, cost, delay)) = ended.take() {
-                    turns.finish(now, namespace, cost, delay);
+                let mut calls = self.0.lock();
+                if let Some((namespace, load, delay)) = ended.take() {
+                    calls.finish(now, namespace, load, delay);
                 }
-                turns.next(now)
+                calls.next(now)
             };
-            let Some((namespace, cost, waiter)) = next else { return };
-            if let Err(mut unused) = waiter.send(self.turn(namespace, cost)) {
+            let Some((namespace, load, waiter)) = next else { return };
+            if let Err(mut unused) = waiter.send(self.turn(namespace, load)) {
                 // Its `drop` would recurse once for each caller that has gone.
                 unused.turns = None;
-                ended = Some((namespace, cost, None));
+                ended = Some((namespace, load, None));
             }
         }
     }
@@ -158,7 +185,7 @@ impl Turns {
 pub(crate) struct CallTurn {
     turns: Option<Turns>,
     namespace: NamespaceId,
-    cost: usize,
+    load: CallLoad,
     /// [`SLOW_INTAKES`] when the call was admitted.
     slow_intakes: u64,
     delay: Option<CallDelay>,
@@ -168,14 +195,8 @@ impl CallTurn {
     /// Tells the fair scheduler that a call, sent to its shard at `sent`, has ended, and how long it waited for
     /// threads.
     pub(crate) fn end(self, sent: Duration, times: &CallTimes) {
-        let now = monotonic_time();
-        let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
-            0 => now,
-            nanos => Duration::from_nanos(nanos),
-        };
-        let queued =
-            read(&times.received).saturating_sub(sent) + now.saturating_sub(read(&times.answered));
-        self.end_after(queued, now.saturating_sub(sent));
+        let CallDelay { queued, total, .. } = times.delay(sent, monotonic_time());
+        self.end_after(queued, total);
     }
 
     /// Tells the fair scheduler that a call has ended after `total`, of which it waited `queued` for threads.
@@ -188,7 +209,7 @@ impl CallTurn {
 impl Drop for CallTurn {
     fn drop(&mut self) {
         if let Some(turns) = self.turns.take() {
-            turns.end(self.namespace, self.cost, self.delay);
+            turns.end(self.namespace, self.load, self.delay);
         }
     }
 }
@@ -201,6 +222,17 @@ pub(crate) struct CallTimes {
 }
 
 impl CallTimes {
+    /// The delay until `now` of a call that was sent to its shard at `sent`.
+    fn delay(&self, sent: Duration, now: Duration) -> CallDelay {
+        let read = |time: &AtomicU64| match time.load(Ordering::Relaxed) {
+            0 => now,
+            nanos => Duration::from_nanos(nanos),
+        };
+        let queued =
+            read(&self.received).saturating_sub(sent) + now.saturating_sub(read(&self.answered));
+        CallDelay { queued, total: now.saturating_sub(sent), was_intake_slow: false }
+    }
+
     pub(crate) fn is_received(&self) -> bool {
         self.received.load(Ordering::Relaxed) != 0
     }

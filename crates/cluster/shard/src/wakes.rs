@@ -59,6 +59,8 @@ pub struct Wakes {
     last: Option<WakeSource>,
     /// No queue of timers is due before this time.
     earliest: Option<Time>,
+    /// The time of the first timer that the last [`Self::take_due`] left.
+    first_left: Option<Time>,
     /// Most timers that each queue may fire until the next [`Self::renew_budgets`]. None for no limit.
     budget: Option<usize>,
     salvage: Option<WakeSalvage>,
@@ -208,6 +210,7 @@ impl Wakes {
         }
         self.lanes.retain(|_, lane| lane.due_at().is_some());
         self.earliest = self.lanes.values().filter_map(WakeLane::due_at).min();
+        self.first_left = self.lanes.values().filter_map(WakeLane::first_time).min();
         if due.is_empty() { read.map(|()| due) } else { Ok(due) }
     }
 
@@ -241,6 +244,11 @@ impl Wakes {
     /// written.
     pub fn wake_later(&mut self, run: RunId, now: Time) {
         self.remember((now + READ_RETRY_DELAY, run));
+    }
+
+    /// The time of the first timer that has not fired, as of the last [`Self::take_due`].
+    pub(crate) fn first_left(&self) -> Option<Time> {
+        self.first_left
     }
 
     fn refill_at(&self) -> Time {

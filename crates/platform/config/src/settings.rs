@@ -733,9 +733,10 @@ settings! {
         /// Batch operations of each namespace that run at the same time. The server rejects more with
         /// RESOURCE_EXHAUSTED.
         batch_operations_max: usize = Limits::default().batches_max, in 1..=1_000;
-        /// Executions per second of one batch operation. A request can set a lower rate.
+        /// Executions per second of one batch operation. A request can set a lower rate. 0: no limit; an operation
+        /// without a rate then slows down to 50 while its node is overloaded.
         batch_executions_per_second_max: usize =
-            Limits::default().batch_executions_per_second_max, in 1..=100_000;
+            Limits::default().batch_executions_per_second_max, in 0..=100_000;
         /// Executions that one batch operation processes at the same time.
         batch_executions_at_once_max: usize =
             Limits::default().batch_executions_at_once_max, in 1..=1_000;

@@ -37,8 +37,8 @@ pub(crate) enum BatchCommand {
     Update {
         #[command(flatten)]
         job: JobFlag,
-        /// Workflows per second. More than the server's limits.batch_executions_per_second_max needs the role admin in
-        /// all namespaces
+        /// Workflows per second. If the server sets limits.batch_executions_per_second_max, more needs the role admin
+        /// in all namespaces
         #[arg(long, value_name = "N")]
         rps: f64,
     },
@@ -143,7 +143,7 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
             "Already closed",
             if closed > 0 { format!("{closed} of those done") } else { String::new() },
         ),
-        ("Rate", rate.map(|job| format!("{} per second", job.per_second)).unwrap_or_default()),
+        ("Rate", rate.map(|job| rate_text(job.per_second)).unwrap_or_default()),
         ("Failed", found.failure_operation_count.to_string()),
         ("Started", out.time(found.start_time)),
         ("Closed", out.time(found.close_time)),
@@ -172,6 +172,14 @@ async fn print(session: &Session<'_>, job: &JobFlag) -> Result<()> {
         }
     }
     out.json(&json.finish())
+}
+
+fn rate_text(per_second: f64) -> String {
+    if per_second > 0.0 {
+        format!("{per_second} per second")
+    } else {
+        "as idle capacity allows".into()
+    }
 }
 
 /// None from a Temporal server.

@@ -146,7 +146,6 @@ fn config() -> Config {
     config.node.shutdown_timeout_ms = Duration::ZERO;
     config.namespaces.create.clear();
     config.limits.requests_per_second_max = 0;
-    config.limits.visibility_requests_per_second_max = 0;
     config.log.level = LogLevel::parse("error").unwrap_or_default();
     config
 }

@@ -6,7 +6,10 @@ mod copies;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everspan_admin_api::{
     ClusterHealth, HealthFinding,
@@ -22,6 +25,9 @@ use everspan_types::ShardId;
 /// Log entries that a replica may lack without counting as behind.
 const LAG_MAX: u64 = 1_000;
 pub(crate) const FIX_CLOCK: &str = "correct the clock, and check NTP";
+
+/// The delay of timers from which a node is degraded.
+const TIMER_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// What one node knows about its cluster.
 #[derive(Debug)]
@@ -279,13 +285,21 @@ impl HealthFacts {
         }
         if let Some(namespace) = self.overloads.get(&node) {
             let what = format!(
-                "is overloaded by the namespace {namespace}, and rejects some of its new work"
+                "is overloaded by the namespace {namespace}, whose new work waits or is rejected"
             );
             add((
                 "overloaded",
                 &what,
                 "find the source with `everspan top`; limit it, or add nodes",
             ));
+        }
+        let timer_delay =
+            self.replicas_of(node).first().map_or(0, |one| one.details.timer_delay_seconds);
+        let timer_delay = Duration::from_secs(timer_delay);
+        if timer_delay >= TIMER_DELAY_MAX {
+            let what =
+                format!("fires timers {} late", everspan_types::duration::rough(timer_delay));
+            add(("late_timers", &what, "wait while it catches up; if the delay grows, add nodes"));
         }
         if let Some(part) = report.health.and_then(|health| health.slow()) {
             let what = format!("has a slow {}: other nodes do its work", part.name());

@@ -27,6 +27,7 @@ use crate::{
     instances::{InstanceReport, PollGuard, WorkerInstances},
     lost_instances, paused,
     presence::WorkerPresence,
+    quotas,
     sightings::{NodeSightings, SharedPolls, Sightings},
     verdict::{NamespaceFacts, Verdicts, WorkerFacts, by_namespace},
 };
@@ -174,6 +175,9 @@ impl Diagnosis {
             schedules.into_iter().map(|schedule| self.blocked_schedule(id, schedule, &verdicts));
         let schedules = join_all(blocked).await.into_iter().flatten().collect();
         let mut listing = StuckListing { schedules, ..verdicts.listing };
+        let (snapshot, usage) = (self.meta.snapshot(), self.shards.tally().total(id));
+        let quota = |kind| snapshot.limit(id, kind, &self.limits);
+        listing.warnings.splice(..0, quotas::warnings(now(), namespace, usage, quota));
         listing.warnings.extend(self.size_warnings(namespace, &large_runs));
         let paused_limits = self.paused_limits(id, unled.is_empty()).await;
         listing.paused.splice(..0, paused_limits);
@@ -352,6 +356,7 @@ impl Diagnosis {
             }
         }
         round.facts = by_namespace(answers.iter()).remove(&namespace).unwrap_or_default();
+        round.facts.is_saturated = answers.iter().any(|facts| facts.extensions.0.is_saturated);
         Ok(round)
     }
 

@@ -16,6 +16,7 @@ mod lost_instances;
 mod paused;
 mod presence;
 mod problems;
+mod quotas;
 pub mod sightings;
 mod similar;
 #[cfg(test)]

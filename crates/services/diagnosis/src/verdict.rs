@@ -75,6 +75,8 @@ pub struct NamespaceFacts {
     shared: Vec<SharedRuns>,
     /// True if a shard has not reported which runs count several times.
     lacks_shared: bool,
+    /// True if a node's threads limit how fast the backlog drains.
+    pub(crate) is_saturated: bool,
     /// True if a bound cut something off.
     pub is_cut: bool,
 }
@@ -184,7 +186,7 @@ impl Verdicts {
         }
         let (mut queues, mut suggestions) = (BTreeMap::new(), SUGGESTIONS_MAX);
         for late in &facts.late {
-            let verdict = workers.judge(late, &partitions, &mut suggestions);
+            let verdict = workers.judge(late, facts.is_saturated, &partitions, &mut suggestions);
             queues.extend(verdict.map(|verdict| (late.queue.clone(), verdict)));
         }
         let presence = workers.presence;
@@ -271,6 +273,7 @@ impl WorkerFacts<'_> {
     fn judge(
         &self,
         late: &LateQueue,
+        is_saturated: bool,
         partitions: &HashMap<(TaskKind, &str), Vec<&PolledQueue>>,
         suggestions: &mut usize,
     ) -> Option<StuckGroup> {
@@ -298,6 +301,9 @@ impl WorkerFacts<'_> {
         let there: Vec<_> = targets.iter().filter_map(|q| presence.workers(kind, q)).collect();
         if !there.is_empty() && known.any(|queue| queue.held_to.is_some()) {
             return None;
+        }
+        if is_saturated && there.len() == targets.len() {
+            return Some(StuckGroup { cause: StuckCause::ServerBusy, tasks: late.tasks, ..group });
         }
         if !there.is_empty() && !there.iter().any(|workers| workers.has_idle) {
             let all: BTreeSet<&String> = there.iter().flat_map(|w| &w.identities).collect();

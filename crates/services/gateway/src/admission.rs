@@ -119,6 +119,7 @@ impl Frontend {
     /// All metrics of the process, with the names of namespaces.
     pub(crate) fn metrics(&self) -> Vec<MetricFamily> {
         self.record_usage();
+        metrics::record_timer_delay(self.shards().timer_delay());
         let snapshot = self.meta().snapshot();
         everspan_shard::release_deleted_namespaces(|name| snapshot.by_name.contains_key(name));
         let mut families = metrics::gather_with(self.measured_metrics());

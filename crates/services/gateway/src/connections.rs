@@ -20,7 +20,9 @@ use everspan_access::CertificateSubject;
 use everspan_clock::skipping::{self, ConnectionId};
 use everspan_diagnosis::ConnectionLoss;
 use everspan_listen::{HANDSHAKE_MAX, Handshakes, Permit, Permits, Stream as Transport, Tls};
+use everspan_proto::workflowservice::PollWorkflowTaskQueueRequest;
 use everspan_rpcs::Certificate;
+use everspan_types::rpc::{Request, Rpc};
 use futures::{
     FutureExt, Stream, StreamExt,
     future::{self, BoxFuture, Either, Fuse, FusedFuture},
@@ -33,6 +35,7 @@ use tokio::{
 };
 use tonic::Status;
 use tracing::debug;
+use uuid::Uuid;
 
 use crate::{
     flooding::FloodGuard,
@@ -128,10 +131,27 @@ pub(crate) struct ConnectionInfo {
     intake: Arc<Intake>,
     memory: Arc<ConnectionMemory>,
     connection: Option<ConnectionId>,
+    /// Tells the scheduler of calls this connection from those of all nodes.
+    number: u64,
+    /// True once a worker has polled for workflow tasks on it.
+    has_worker: AtomicBool,
     /// True if the connection is to end at once; see [`ConnectionEnd`].
     ends: AtomicBool,
     retirement: Notify,
     loss: ConnectionLoss,
+}
+
+/// The origin of a call, for the scheduler. Calls over HTTP and of the web UI count as one connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CallSource {
+    pub(crate) connection: u64,
+    /// True if a worker may need the connection's history reads for its tasks.
+    pub(crate) has_worker: bool,
+}
+
+impl CallSource {
+    /// The server's own jobs.
+    pub(crate) const SERVER: Self = Self { connection: 1, has_worker: true };
 }
 
 /// Marks the status of a call whose connection is to end before the answer. Only a server that injects faults does so.
@@ -168,10 +188,20 @@ impl ConnectionInfo {
             intake: Arc::default(),
             memory: Arc::default(),
             connection,
+            number: Uuid::new_v4().as_u64_pair().1,
+            has_worker: AtomicBool::new(false),
             ends: AtomicBool::new(false),
             retirement: Notify::new(),
             loss: ConnectionLoss::default(),
         }
+    }
+
+    /// Records a call, and returns its origin.
+    pub(crate) fn record_call(&self, rpc: &Rpc) -> CallSource {
+        if rpc.name == PollWorkflowTaskQueueRequest::RPC.name {
+            self.has_worker.store(true, Ordering::Relaxed);
+        }
+        CallSource { connection: self.number, has_worker: self.has_worker.load(Ordering::Relaxed) }
     }
 
     /// Keeps the connection open as long as its calls, whatever its age.

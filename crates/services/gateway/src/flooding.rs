@@ -3,6 +3,9 @@
 //! A call that is rejected by the scheduler has already cost the gRPC thread more than half as much as one that is
 //! served. So after a series of such rejections, the connection's calls of the same method and namespace are rejected
 //! for a moment with the same response.
+//!
+//! An SDK retries a rejected call about five times, which multiplies a flood. So in a lasting one, its rejections are
+//! sent late.
 
 use std::{
     sync::{
@@ -21,6 +24,11 @@ use crate::{errors, namespace_metrics::NamespaceLabel};
 
 /// Rejections in a row that begin a pause. If only some leaders are overloaded, successes interrupt the series.
 const SERIES_MIN: u32 = 16;
+/// How long a connection's rejections must continue before they are delayed, and the gap that ends that.
+const DELAYED_AFTER: Duration = Duration::from_secs(5);
+const REJECTION_GAP_MAX: Duration = Duration::from_secs(2);
+/// The time for which the SDKs retry a call by default.
+const DELAY_MAX: Duration = Duration::from_secs(10);
 /// The first byte of a request whose first field, the namespace, is set.
 const NAMESPACE_TAG: u8 = 0x0a;
 
@@ -67,6 +75,8 @@ pub(crate) struct FloodGuard {
     /// False until the first rejection, so that other connections never take the lock.
     has_rejections: AtomicBool,
     series: Mutex<RejectionSeries>,
+    /// The first and the latest rejection of the latest overload.
+    overload: Mutex<Option<(Duration, Duration)>>,
 }
 
 impl FloodGuard {
@@ -98,6 +108,14 @@ impl FloodGuard {
         let flood = (count >= SERIES_MIN).then(flood).flatten();
         let pause = flood.map(|flood| (OverloadPause::after(now, timeout), Arc::new(flood)));
         *series = RejectionSeries { method: rpc.name, count: count % SERIES_MIN, pause };
+    }
+
+    /// Records the rejection of an SDK's call that has `time_left`, and returns for how long to hold it back.
+    pub(crate) fn delay_of_rejection(&self, now: Duration, time_left: Duration) -> Duration {
+        let mut overload = self.overload.lock();
+        let lasting = overload.filter(|(_, latest)| now < *latest + REJECTION_GAP_MAX);
+        let (first, _) = *overload.insert((lasting.map_or(now, |(first, _)| first), now));
+        if now < first + DELAYED_AFTER { Duration::ZERO } else { DELAY_MAX.min(time_left / 10 * 9) }
     }
 
     /// The flood to which an encoded request belongs, if it must be rejected.
@@ -154,6 +172,15 @@ mod tests {
         assert!(!is_rejected(&guard, 10, (Signal::RPC, TIMEOUT), "shop"));
         assert!(!is_rejected(&guard, 10, (Start::RPC, TIMEOUT * 2), "shop"));
         assert!(!is_rejected(&guard, 100, start, "shop"));
+    }
+
+    #[test]
+    fn rejections_are_delayed_only_while_they_have_continued_for_five_seconds() {
+        let (guard, seconds) = (FloodGuard::default(), Duration::from_secs);
+        let delay =
+            |now, time_left| guard.delay_of_rejection(seconds(now), seconds(time_left)).as_secs();
+        assert_eq!([0, 1, 2, 3, 4, 5, 6, 8].map(|now| delay(now, 10)), [0, 0, 0, 0, 0, 9, 9, 0]);
+        assert_eq!([9, 10, 11, 12, 13].map(|now| delay(now, 60)), [0, 0, 0, 0, 10]);
     }
 
     #[test]

@@ -399,6 +399,7 @@ impl Frontend {
             principal,
             ..Request::new(namespace.id, workflow_id.into(), call.into_call(), cx.deadline)
         };
+        request.set_connection(cx.source.connection, cx.source.has_worker);
         if let Some(response) = cx.response_id() {
             request.options.get_or_insert_default().response = Some(response);
         }
@@ -409,6 +410,18 @@ impl Frontend {
                 None => self.shards().send_call(&mut request).await?,
             })
         }
+    }
+
+    /// Runs a call's list or count when its turn has come: see [`Shards::search_in_turn`].
+    pub(crate) async fn search_in_turn<T, F: Future<Output = Result<T>>>(
+        &self,
+        cx: &CallContext,
+        namespace: &Namespace,
+        search: impl Fn() -> F,
+    ) -> Result<T> {
+        self.shards()
+            .search_in_turn((namespace.id, cx.source.connection), cx.deadline, search)
+            .await
     }
 
     /// Sends a request to the shard of the execution that it names.
@@ -430,7 +443,7 @@ impl Frontend {
         if C::RPC.effect == RpcEffect::Reads {
             let is_page = C::RPC == GetWorkflowExecutionHistoryReverseRequest::RPC;
             let read = || self.send_request(&cx, &namespace, workflow_id.clone(), call.clone());
-            return cx.memory.read((namespace.id, is_page), read).await;
+            return cx.memory.read((namespace.id, is_page.then(|| cx.wait())), read).await;
         }
         self.send_request(&cx, &namespace, workflow_id, call).await
     }

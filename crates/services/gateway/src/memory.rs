@@ -215,19 +215,26 @@ impl CallMemory {
     }
 
     /// Makes a read that can be repeated. If its response is large and there is no room for it, drops it, waits for
-    /// room, and reads again. `is_page` is true if the response may be a full page of a history.
+    /// room, and reads again. If the response may be a full page of a history, `page_time` is the call's time.
+    ///
+    /// # Errors
+    /// Those of the read, and an overload if other pages take the room for half of that time. Without that, each read
+    /// of a flood would begin just before its deadline.
     pub(crate) async fn read<M: Message, F: Future<Output = Result<M>>>(
         &self,
-        (namespace, is_page): (NamespaceId, bool),
+        (namespace, page_time): (NamespaceId, Option<Duration>),
         read: impl Fn() -> F,
     ) -> Result<M> {
         let claim = |pool, bytes| Claim {
             namespace: Some(holder_of(namespace)),
             ..self.connection.claim(pool, bytes)
         };
-        let mut reading = match is_page {
-            true => Some(Box::pin(budget().reserve(claim(Pool::Reads, PAGE_BYTES))).await),
-            false => None,
+        let mut reading = match page_time {
+            Some(time) => {
+                let room = timeout(time / 2, budget().reserve(claim(Pool::Reads, PAGE_BYTES)));
+                Some(Box::pin(room).await.map_err(|_| everspan_shard::overload_error())?)
+            }
+            None => None,
         };
         let mut reserved = None;
         loop {

@@ -17,11 +17,12 @@ use everspan_types::{LimitKind, QueueKey, Time, Usage};
 use parking_lot::Mutex;
 
 use prometheus::{
-    Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
     core::Collector,
     exponential_buckets, histogram_opts,
     proto::{LabelPair, MetricFamily},
-    register_histogram_vec, register_int_counter, register_int_counter_vec, register_int_gauge_vec,
+    register_gauge, register_histogram_vec, register_int_counter, register_int_counter_vec,
+    register_int_gauge_vec,
 };
 
 use crate::{
@@ -45,6 +46,18 @@ static SECONDS: LazyLock<Option<HistogramVec>> = LazyLock::new(|| {
     let options = histogram_opts!("everspan_rpc_seconds", help, buckets);
     register_histogram_vec!(options, &["method"]).ok()
 });
+
+static TIMER_DELAY: LazyLock<Option<Gauge>> = LazyLock::new(|| {
+    let help = "Time for which the oldest due timer on this node's shards has not fired";
+    register_gauge!("everspan_timer_delay_seconds", help).ok()
+});
+
+/// Records how late this node's timers are. Call it before each scrape.
+pub(crate) fn record_timer_delay(delay: Duration) {
+    if let Some(gauge) = TIMER_DELAY.as_ref() {
+        gauge.set(delay.as_secs_f64());
+    }
+}
 
 static IN_FLIGHT: LazyLock<Option<IntGaugeVec>> = LazyLock::new(|| {
     register_int_gauge_vec!("everspan_rpc_in_flight", "RPCs in progress", &["method"]).ok()

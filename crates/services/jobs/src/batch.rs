@@ -55,6 +55,8 @@ use crate::metrics;
 
 /// Longest time until a job notices that it was stopped, or that another node leads.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The rate of a job that has none of its own, while its node is overloaded.
+const OVERLOADED_PER_SECOND: f64 = 50.0;
 /// Delay before progress is stored again after a failure.
 const SAVE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Most failures of a job whose reasons are stored.
@@ -196,12 +198,18 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
         }
     }
 
+    /// The executions per second at which a job may run now.
+    fn per_second(&self, job: &BatchJob) -> f64 {
+        job.per_second(self.limits.batch_executions_per_second_max).unwrap_or_else(|| {
+            if self.shards.overloading().is_some() { OVERLOADED_PER_SECOND } else { f64::INFINITY }
+        })
+    }
+
     /// Runs a job until it ends or moves to another node.
     async fn run_job(self, name: BatchName, known: BatchJob) -> BatchName {
         let mut seen = SeenWorkflows::of(&known);
         let mut failures = known.failures.to_vec();
-        let most = self.limits.batch_executions_per_second_max;
-        let per_second = known.per_second(most);
+        let per_second = self.per_second(&known);
         let BatchJob { order, progress, creator, updates, .. } = known;
         let already_closed = Arc::new(AtomicU64::new(updates.already_closed));
         let requested = f64::from(order.request.max_operations_per_second);
@@ -227,7 +235,7 @@ impl<R: Rpcs + Clone> BatchRunner<R> {
             match self.state_of(&name, &order) {
                 JobState::Active => {
                     if let Some(known) = self.meta.snapshot().batches.get(&name) {
-                        job.set_rate(now(), known.per_second(most));
+                        job.set_rate(now(), self.per_second(known));
                     }
                 }
                 JobState::Stopped => job.stop(),

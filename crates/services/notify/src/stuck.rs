@@ -44,7 +44,11 @@ pub type StuckSource =
 /// What stays the same about a group from round to round.
 fn identity(group: &StuckGroup) -> String {
     // That group's filter lists the step's largest errors, so it changes with their ranking.
-    let name = if group.detail == OTHER_ERRORS { &group.subject } else { &group.filter };
+    let name = if group.detail == OTHER_ERRORS || group.cause.is_quota() {
+        &group.subject
+    } else {
+        &group.filter
+    };
     format!("{} {name}", group.cause.name())
 }
 
@@ -149,7 +153,7 @@ impl StuckWatch {
 
     async fn matching_runs(&mut self, cause: Uuid, group: &StuckGroup) -> Result<u64> {
         let subscription = &self.subscription;
-        if subscription.filter.is_empty() {
+        if subscription.filter.is_empty() || group.cause.is_quota() {
             return Ok(group.count);
         }
         if let Some(&(size, matching, _)) = self.counted.get(&cause)

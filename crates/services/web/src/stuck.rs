@@ -29,7 +29,7 @@ pub(crate) fn line(group: &StuckGroup, now: Time) -> Sentence {
 /// stopped schedule.
 pub(crate) fn line_with_link(namespace: &str, group: &StuckGroup, now: Time) -> Sentence {
     let list = match group.cause {
-        StuckCause::NoWorker | StuckCause::WorkersBusy => "queues",
+        StuckCause::NoWorker | StuckCause::WorkersBusy | StuckCause::ServerBusy => "queues",
         StuckCause::ScheduleStopped => "schedules",
         _ => return line(group, now),
     };
@@ -60,6 +60,7 @@ pub(crate) fn hint(group: &StuckGroup) -> Sentence {
             "End an execution that holds a permit, or raise the limit"
         }
         StuckCause::WorkersBusy => "Start more workers, or let each take more tasks at a time",
+        StuckCause::ServerBusy => "Start less work, or give the cluster more nodes or cores",
         _ if !group.version.is_empty() => {
             "Start such a worker for this queue, or send the work to another version"
         }
@@ -108,11 +109,16 @@ fn group_button(namespace: &str, group: &StuckGroup, paused: &[StuckGroup]) -> O
 }
 
 fn group_item(namespace: &str, group: &StuckGroup, button: Option<Html>, now: Time) -> Html {
+    if group.cause.is_quota() {
+        return html! { li { (Mark::Stuck.silent()) p { (line(group, now)) } } };
+    }
     let needs_person = matches!(group.cause, StuckCause::NearLimit | StuckCause::ScheduleStopped);
     let mark = if group.cause.is_stuck() || needs_person { Mark::Stuck } else { Mark::Waits };
     // The title stays while the list is open, so it has no figure that changes.
     let title = match group.cause {
-        StuckCause::WorkersBusy => format!("Waiting in queue {}", group.subject),
+        StuckCause::WorkersBusy | StuckCause::ServerBusy => {
+            format!("Waiting in queue {}", group.subject)
+        }
         StuckCause::NearLimit => "Near a limit".into(),
         _ => StuckGroup { deadline: None, ..group.clone() }.sentence(now),
     };

@@ -37,7 +37,7 @@ use crate::{
     site::Site,
 };
 
-/// Most attempts of a call that a namespace's rate limit refuses; it allows few lists per second. The attempts are
+/// Most attempts of a call that a namespace's rate limit refuses, such as that on lists. The attempts are
 /// [`LIMITED_PAUSE`] apart.
 const LIMITED_TRIES: usize = 8;
 const LIMITED_PAUSE: Duration = Duration::from_millis(100);

@@ -97,7 +97,7 @@ pub struct Limits {
     pub queue_stall_max: Duration,
     /// Batch operations of a namespace that run at once.
     pub batches_max: usize,
-    /// Executions a second of one batch operation.
+    /// Executions a second of one batch operation; 0 for no limit.
     pub batch_executions_per_second_max: usize,
     /// Executions that one batch operation handles at once.
     pub batch_executions_at_once_max: usize,
@@ -148,7 +148,7 @@ impl Default for Limits {
             namespaces_max: 10_000,
             // The Temporal server's 2,400 would stop clients at a tenth of a node's capacity.
             requests_per_second_max: 100_000,
-            visibility_requests_per_second_max: 10,
+            visibility_requests_per_second_max: 0,
             // The Temporal server's 1,200 would refuse most of several thousand clients that wait for
             // results.
             long_polls_max: 20_000,
@@ -162,7 +162,7 @@ impl Default for Limits {
             queue_stall_max: Duration::from_secs(3_600),
             // The Temporal server allows 1.
             batches_max: 5,
-            batch_executions_per_second_max: 50,
+            batch_executions_per_second_max: 0,
             batch_executions_at_once_max: 5,
             cross_namespace_commands: false,
             worker_commands: true,

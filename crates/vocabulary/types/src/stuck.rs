@@ -62,6 +62,12 @@ pub enum StuckCause {
     TaskLost,
     /// An activity of the execution whose ID is the subject loses one worker after another.
     LosesWorkers,
+    /// The server limits how fast the task queue that the subject names drains. The executions are not stuck.
+    ServerBusy,
+    /// The namespace has used most of the quota that the subject describes.
+    NearQuota,
+    /// It has used all of it, so its starts are rejected.
+    QuotaFull,
 }
 
 impl StuckCause {
@@ -91,18 +97,30 @@ impl StuckCause {
             Self::Overdue => "overdue",
             Self::TaskLost => "task_lost",
             Self::LosesWorkers => "loses_workers",
+            Self::ServerBusy => "server_busy",
+            Self::NearQuota => "near_quota",
+            Self::QuotaFull => "quota_full",
         }
     }
 
     /// True if somebody has to act.
     #[must_use]
     pub fn is_stuck(self) -> bool {
-        use StuckCause::{NearLimit, PermitsHeld, RateLimited, ScheduleStopped, WorkersBusy};
+        use StuckCause::{
+            NearLimit, PermitsHeld, RateLimited, ScheduleStopped, ServerBusy, WorkersBusy,
+        };
         !self.is_pause()
+            && !self.is_quota()
             && !matches!(
                 self,
-                WorkersBusy | PermitsHeld | RateLimited | NearLimit | ScheduleStopped
+                WorkersBusy | ServerBusy | PermitsHeld | RateLimited | NearLimit | ScheduleStopped
             )
+    }
+
+    /// True for a warning about the whole namespace, which has no executions of its own.
+    #[must_use]
+    pub fn is_quota(self) -> bool {
+        matches!(self, Self::NearQuota | Self::QuotaFull)
     }
 
     /// True if somebody has paused the executions.
@@ -340,15 +358,29 @@ impl StuckGroup {
             StuckCause::ServerError => ("A bug in the server stops ".to_owned(), detail),
             StuckCause::NearLimit => ("Workflow ".to_owned(), format!(" {}", self.detail)),
             StuckCause::NoLeader => ("Shard ".to_owned(), " has no leader".to_owned()),
+            StuckCause::NearQuota => {
+                ("The quota of ".to_owned(), format!(" is nearly full{detail}"))
+            }
+            StuckCause::QuotaFull => (
+                "The quota of ".to_owned(),
+                format!(" is full, so new starts are rejected{detail}"),
+            ),
+            StuckCause::ServerBusy => (
+                "The server is overloaded, and delays queue ".to_owned(),
+                format!("; {}. More workers would not help", self.waiting_tasks()),
+            ),
             StuckCause::WorkersBusy => {
                 let (workers, are) = match self.workers {
                     1 => ("The only worker".to_owned(), "is"),
                     n => (format!("All {n} workers"), "are"),
                 };
-                let wait = if self.tasks == 1 { "task waits" } else { "tasks wait" };
-                (format!("{workers} of queue "), format!(" {are} busy; {} {wait}", self.tasks))
+                (format!("{workers} of queue "), format!(" {are} busy; {}", self.waiting_tasks()))
             }
         }
+    }
+
+    fn waiting_tasks(&self) -> String {
+        format!("{} {}", self.tasks, if self.tasks == 1 { "task waits" } else { "tasks wait" })
     }
 
     /// What `everspan pause` must name to hold further work with this cause.

@@ -139,12 +139,13 @@ pub struct BatchUpdates {
 }
 
 impl BatchJob {
-    /// The executions per second at which the job runs, on a server with this maximum.
+    /// The executions per second at which the job runs, on a server with this maximum. None if neither sets a rate.
     #[must_use]
-    pub fn per_second(&self, server_max: usize) -> f64 {
-        let requested = f64::from(self.order.request.max_operations_per_second);
-        let most = server_max as f64;
-        self.updates.per_second.unwrap_or(if requested > 0.0 { requested.min(most) } else { most })
+    pub fn per_second(&self, server_max: usize) -> Option<f64> {
+        let rates = [f64::from(self.order.request.max_operations_per_second), server_max as f64];
+        self.updates
+            .per_second
+            .or_else(|| rates.into_iter().filter(|rate| *rate > 0.0).reduce(f64::min))
     }
 
     fn new(order: BatchOrder) -> Self {

@@ -10,7 +10,7 @@ use everspan_clock::{monotonic_time, now};
 use everspan_memory::{Account, Pool, budget};
 use everspan_replication::Handle;
 use everspan_storage::{Checkpoint, Fetch, Page};
-use everspan_types::{CancelCommand, NamespaceId, Result, ShardId};
+use everspan_types::{CancelCommand, NamespaceId, Result, ShardId, Time};
 use foldhash::HashMap;
 use futures::future::LocalBoxFuture;
 use tokio::{sync::mpsc::Sender, task::JoinHandle};
@@ -29,7 +29,7 @@ use crate::{
     shard::Shard,
     task_responses::ResponseState,
     telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
-    turns::Turns,
+    turns::{TASK_WAIT_MAX, Turns, WorkerShares},
     usage::{load::LoadMeter, tally::Tally},
 };
 
@@ -85,6 +85,7 @@ pub(crate) struct Parts {
     pub(crate) traffic: Arc<Traffic>,
     pub(crate) statistics: Arc<parking_lot::Mutex<UnsentStatistics>>,
     pub(crate) turns: Turns,
+    pub(crate) shares: Arc<WorkerShares>,
     pub(crate) checkpointer: Checkpointer,
     pub(crate) on_leading: OnLeading,
 }
@@ -163,6 +164,7 @@ impl Host {
             traffic,
             statistics,
             turns,
+            shares,
             checkpointer,
             on_leading,
         } = parts;
@@ -170,6 +172,7 @@ impl Host {
             replica: Replica::new(shard, options, monotonic_time()),
             server: Server {
                 is_shared: false,
+                shares,
                 brokers: brokers.clone(),
                 load: load.clone(),
                 traffic,
@@ -225,7 +228,14 @@ impl Host {
             self.load.record_call(at.counted);
             caller.on_received(at.counted);
         }
+        if let Input::Request(ShardRequest::Start { offer, .. }, _) = &input
+            && offer.sequence > 0
+            && at.now.since(Time::from_nanos(offer.sequence)) > TASK_WAIT_MAX
+        {
+            self.server.shares.record_backlog(at.counted, offer.namespace());
+        }
         let actions = replica.handle(&at, input);
+        self.load.record_first_timer(replica.first_timer());
         self.load.record_open(replica.shard.summaries.open_runs());
         self.runs_memory.set(replica.runs_bytes());
         self.table_memory.set(replica.shard.store.table.memory_bytes());

@@ -61,7 +61,7 @@ impl Request {
     /// True if an overloaded node may reject the request. It never rejects a retry whose first attempt may have taken
     /// effect.
     pub(crate) fn is_new_work(&self) -> bool {
-        self.call.adds_work() && self.repeated_since().is_none()
+        (self.call.adds_work() || self.connection().is_some()) && self.repeated_since().is_none()
     }
 
     /// When the first attempt of the call was sent. None unless an earlier attempt may have taken effect.

@@ -28,6 +28,9 @@ pub struct CallOptions {
     /// The response that takes the call's eager tasks to its worker.
     #[prost(message, optional, tag = "7")]
     pub response: Option<ResponseId>,
+    /// The client's connection, if the call queues as new work. Connections are served in turn.
+    #[prost(fixed64, optional, tag = "8")]
+    pub connection: Option<u64>,
 }
 
 /// A [`RetryScope`] in its wire format.
@@ -84,6 +87,24 @@ impl Request {
     pub fn new(namespace: NamespaceId, workflow_id: String, call: Call, deadline: Time) -> Self {
         let options = CallOptions::parse(&call);
         Self { namespace, workflow_id, call, deadline, attempt: None, principal: None, options }
+    }
+
+    /// Names the client's connection from which the call came. A read then queues like new work, unless a worker may
+    /// need it for a task: `has_worker` is true if the connection has polled for workflow tasks.
+    pub fn set_connection(&mut self, connection: u64, has_worker: bool) {
+        let is_queued = match &self.call {
+            Call::GetWorkflowExecutionHistory(r) if has_worker || !r.next_page_token.is_empty() => {
+                false
+            }
+            call => call.adds_work() || call.is_read(),
+        };
+        if is_queued {
+            self.options.get_or_insert_default().connection = Some(connection);
+        }
+    }
+
+    pub(crate) fn connection(&self) -> Option<u64> {
+        self.options.as_ref()?.connection
     }
 
     /// The response that takes the call's eager tasks to its worker, if its node tracks it.

@@ -53,6 +53,7 @@ fn golden_shard_request_encoding_is_unchanged() {
             stored_bytes: 4,
             missing_bytes: [(5, 6)].into(),
             overloading_namespace: String::new(),
+            timer_delay_seconds: 0,
         })])
         .and(
             [
@@ -170,6 +171,11 @@ fn golden_paused_and_lost_work_encoding_is_unchanged() {
             started: Time::from_millis(2),
             extensions: Tagged(()),
         }]])
-        .and([Tagged(StuckExtensions { large_runs: Vec::new(), paused, instances })])
+        .and([Tagged(StuckExtensions {
+            large_runs: Vec::new(),
+            paused,
+            instances,
+            is_saturated: false,
+        })])
         .check(env!("CARGO_MANIFEST_DIR"), "paused-and-lost-work");
 }

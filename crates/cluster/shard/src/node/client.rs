@@ -27,18 +27,20 @@ use crate::{
     call::{Reply, Request, attempt::CallAttempt},
     node::{
         checkpoints::Checkpoints,
-        lists::{SearchPermits, search_permits},
         members::LeavingReplicas,
         opening::ReplicaServices,
         started_tasks::StartedTasks,
-        turns::{call_in_turn, forward_in_turn},
+        turns::{call_in_turn, call_timed, forward_in_turn},
     },
     replica::message::{FromResponse, Input, ShardRequest, ShardResponse},
     routes::{Routes, slot_search::SlotSearch},
     slots::ShardMap,
     task_responses::TaskResponses,
     telemetry::{traffic::Traffic, unsent_statistics::UnsentStatistics},
-    turns::{Turns, is_overload_error, overload_error, overloaded_leaders::OverloadedLeaders},
+    turns::{
+        Turns, WorkerShares, is_overload_error, overload_error,
+        overloaded_leaders::OverloadedLeaders, searches::SearchTurns,
+    },
     usage::load::LoadMeter,
 };
 
@@ -75,10 +77,11 @@ struct ShardsInner {
     hold_pace: Mutex<HoldPace>,
     /// Held while a replica opens. Two callers would otherwise both open its rows.
     opening: tokio::sync::Mutex<()>,
-    search_permits: SearchPermits,
+    search_turns: SearchTurns,
     turns: Turns,
     /// Schedules the new work that this node forwards to other nodes.
     forwarding_turns: Turns,
+    worker_shares: Arc<WorkerShares>,
     overloaded_leaders: Mutex<OverloadedLeaders>,
     traffic: Arc<Traffic>,
     statistics: Arc<Mutex<UnsentStatistics>>,
@@ -144,6 +147,7 @@ impl Shards {
             addrs: RwLock::default(),
             turns: services.turns(),
             forwarding_turns: Turns::for_threads(services.arbiters.len()),
+            worker_shares: Arc::new(WorkerShares::new()),
             services,
             checkpoints,
             leaving: LeavingReplicas::default(),
@@ -156,7 +160,7 @@ impl Shards {
             meters: Mutex::default(),
             backups: Arc::default(),
             hold_pace: Mutex::default(),
-            search_permits: search_permits(),
+            search_turns: SearchTurns::new(),
             overloaded_leaders: Mutex::default(),
             traffic: Arc::default(),
             statistics: Arc::new(Mutex::new(UnsentStatistics::new(Uuid::new_v4()))),
@@ -336,18 +340,34 @@ impl Shards {
         &self.inner.meters
     }
 
-    pub(crate) fn search_permits(&self) -> &SearchPermits {
-        &self.inner.search_permits
+    pub(crate) fn search_turns(&self) -> &SearchTurns {
+        &self.inner.search_turns
+    }
+
+    pub(crate) fn worker_shares(&self) -> &Arc<WorkerShares> {
+        &self.inner.worker_shares
     }
 
     pub(crate) fn turns(&self) -> &Turns {
         &self.inner.turns
     }
 
-    /// The namespace whose new work overloads this node, if any.
+    /// The namespace that overloads this node, if any: its new work keeps being rejected, or its workers' calls wait for
+    /// threads.
     #[must_use]
     pub fn overloading(&self) -> Option<NamespaceId> {
-        self.turns().overloading().or_else(|| self.inner.forwarding_turns.overloading())
+        let ShardsInner { turns, forwarding_turns, search_turns, .. } = &*self.inner;
+        let saturated = self.worker_shares().overloading();
+        let rejected = turns.overloading().or_else(|| forwarding_turns.overloading());
+        rejected.or_else(|| search_turns.overloading()).or(saturated)
+    }
+
+    /// For how long the oldest due timer of the shards that this node leads has not fired.
+    #[must_use]
+    pub fn timer_delay(&self) -> Duration {
+        let delays = self.meters().lock().values().map(|meter| meter.timer_delay(now())).max();
+        // Skipped time makes timers due all at once.
+        delays.filter(|_| !can_skip()).unwrap_or_default()
     }
 
     /// The heaviest users of this node in the last minute.
@@ -392,7 +412,13 @@ impl Shards {
                     || call.is_new_work() =>
             {
                 // Boxed, so that the future of every other call stays small.
-                Box::pin(call_in_turn(self.turns(), &addr, call)).await
+                Box::pin(call_in_turn(self.turns(), self.worker_shares(), &addr, call)).await
+            }
+            ShardRequest::Call(call)
+                if self.worker_shares().needs_times(call.namespace)
+                    && call.call.rpc().finishes_work() =>
+            {
+                Box::pin(call_timed(self.worker_shares(), &addr, call)).await
             }
             what => send_request(&addr, what).await.ok(),
         };
@@ -463,7 +489,8 @@ impl Shards {
         };
         let send_to = |node| async move {
             let attempt = *next_attempt.lock();
-            let (to, leaders) = ((node, request.namespace), &self.inner.overloaded_leaders);
+            let to = (node, request.namespace, request.connection().unwrap_or_default());
+            let leaders = &self.inner.overloaded_leaders;
             let is_new_work = request.is_new_work() && attempt.is_none_or(|sent| sent.lost == 0);
             let time_left = is_new_work.then(|| time_left(request.deadline));
             if time_left.is_some_and(|left| leaders.lock().rejects(monotonic_time(), to, left)) {
@@ -473,7 +500,13 @@ impl Shards {
                 // Boxed, so that the future of every other call stays small.
                 true => {
                     let turns = &self.inner.forwarding_turns;
-                    Box::pin(forward_in_turn(turns, request, send(node, attempt))).await
+                    Box::pin(forward_in_turn(
+                        turns,
+                        self.worker_shares(),
+                        request,
+                        send(node, attempt),
+                    ))
+                    .await
                 }
                 false => send(node, attempt).await,
             };

@@ -8,15 +8,19 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use everspan_types::{Error, NamespaceId, PerNamespace, Result, ShardId, Slots};
+use everspan_types::{Error, NamespaceId, Result, ShardId, Slots, Time};
 use everspan_visibility::{
     self as visibility, Counts, Cursor, ListMerge, ListPage, Query, SourceRequest,
 };
 use futures::future::try_join_all;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
-    node::{client::Shards, sending::RESPONSE_TIMEOUT, wire::node_requests},
+    node::{
+        client::{Shards, time_left},
+        sending::RESPONSE_TIMEOUT,
+        wire::node_requests,
+    },
     replica::{
         message::{ShardRequest, requests},
         request_types::{CountCall, ListCall},
@@ -26,16 +30,6 @@ use crate::{
 
 /// Timeout of a count on another node, which may read millions of records. A caller that gives up ends it sooner.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Most long-running list searches of one namespace that may run concurrently through one node.
-const SEARCHES_MAX: usize = 2;
-
-pub(crate) type SearchPermits = PerNamespace<Semaphore>;
-
-/// Limits the long searches of each namespace. Clients may begin many before the first one ends, and
-/// each running search slows the others.
-pub(crate) fn search_permits() -> SearchPermits {
-    PerNamespace::new(|| Semaphore::new(SEARCHES_MAX))
-}
 
 /// A shard or node from which a list query gets some of the records for its page.
 enum ListSource {
@@ -100,8 +94,6 @@ impl<'a> PageSearch<'a> {
                 return Ok(());
             };
             *after = Some(passed);
-            let permits = self.shards.search_permits().of(self.namespace);
-            let _permit = permits.acquire().await;
             self.round(lagging).await?;
         }
     }
@@ -160,6 +152,19 @@ impl<'a> PageSearch<'a> {
 }
 
 impl Shards {
+    /// Runs a list or count of a client's connection when its turn has come. It may begin the search twice.
+    ///
+    /// # Errors
+    /// Those of the search, and `RESOURCE_EXHAUSTED` if it would wait for about half of the time until `deadline`.
+    pub async fn search_in_turn<T, F: Future<Output = Result<T>>>(
+        &self,
+        (namespace, connection): (NamespaceId, u64),
+        deadline: Time,
+        search: impl Fn() -> F,
+    ) -> Result<T> {
+        self.search_turns().run((namespace, connection), time_left(deadline), search).await
+    }
+
     /// A page of a list over all shards. It is empty only if nothing after `after` matches, and then has no cursor for
     /// a next page. That may take as long as reading all records: drop the future to end the search.
     ///

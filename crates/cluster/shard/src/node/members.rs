@@ -86,6 +86,9 @@ pub struct ReplicaDetails {
     /// The ID of the namespace whose new work overloads the replica's node; empty if none does.
     #[prost(string, tag = "6")]
     pub overloading_namespace: String,
+    /// For how long the oldest due timer on the replica's node has not fired, in seconds.
+    #[prost(uint64, tag = "7")]
+    pub timer_delay_seconds: u64,
 }
 
 impl ReplicaStatus {
@@ -145,10 +148,12 @@ impl Shards {
         let mut statuses: Vec<ReplicaStatus> =
             statuses.filter_map(|s| ReplicaStatus::new(s, can_write)).collect();
         self.add_copy_details(&mut statuses);
-        if let Some(namespace) = self.overloading() {
-            for status in &mut statuses {
-                status.details.overloading_namespace = namespace.0.to_string();
-            }
+        let overloading =
+            self.overloading().map(|namespace| namespace.0.to_string()).unwrap_or_default();
+        let timer_delay = self.timer_delay();
+        for ReplicaStatus { details, .. } in &mut statuses {
+            details.overloading_namespace.clone_from(&overloading);
+            details.timer_delay_seconds = timer_delay.as_secs();
         }
         // For other shards the map is right, and a request would wake them.
         let moving: BTreeSet<ShardId> = self.moves().iter().flat_map(|m| [m.from, m.to]).collect();

@@ -202,7 +202,8 @@ impl Shards {
         let ReplicaServices { arbiters, log, brokers, options, tasks, .. } = self.services();
         let arbiter = &arbiters[shard.id.0 as usize % arbiters.len()];
         let (log, brokers, tasks) = (log.clone(), brokers.clone(), tasks.clone());
-        let (tally, turns) = (options.tally.clone(), self.turns().clone());
+        let (tally, turns, shares) =
+            (options.tally.clone(), self.turns().clone(), self.worker_shares().clone());
         let (routes, checkpoints) = (self.routes().clone(), self.checkpoints().clone());
         let (worker_commands, traffic) = (options.worker_commands.clone(), self.traffic().clone());
         let statistics = self.unsent_statistics().clone();
@@ -231,6 +232,7 @@ impl Shards {
                 traffic,
                 statistics,
                 turns,
+                shares,
                 checkpointer: Box::new(move |checkpoint, written| {
                     checkpoints.write(checkpoint, written);
                 }),

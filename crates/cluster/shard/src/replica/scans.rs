@@ -203,6 +203,7 @@ impl<D: Driver> Replica<D> {
             Ok(facts.map(|mut facts| {
                 facts.report.failing.extend(unstored.report.failing);
                 facts.cut.extend(unstored.cut);
+                facts.extensions.0.is_saturated = of.is_some_and(|id| at.driver.is_saturated(id));
                 ShardResponse::Stuck(facts)
             }))
         };

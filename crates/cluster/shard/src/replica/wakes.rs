@@ -42,6 +42,11 @@ impl<D: Driver> Replica<D> {
         self.is_active_leader() && !self.shard.mode.is_halted()
     }
 
+    /// The time of the first timer that this replica still has to fire. It is in the past if timers are late.
+    pub(crate) fn first_timer(&self) -> Option<Time> {
+        self.shard.wakes.first_left().filter(|_| self.wakes_runs())
+    }
+
     /// Wakes the runs that are due.
     pub(super) fn wake_due(&mut self, at: &ReplicaContext<'_, D>) {
         if !self.wakes_runs() {

@@ -158,6 +158,9 @@ pub struct StuckExtensions {
     /// The attempts of [`StuckFacts::workers`], by worker process.
     #[prost(message, repeated, tag = "3")]
     pub instances: Vec<InstanceRuns>,
+    /// True if the leader's threads limit how fast the backlog drains. Only set if a single namespace was requested.
+    #[prost(bool, tag = "4")]
+    pub is_saturated: bool,
 }
 
 impl From<StuckReport> for StuckFacts {
@@ -308,6 +311,7 @@ impl StuckRuns {
                 large_runs,
                 paused: self.paused.report(namespace),
                 instances: self.instances.report(namespace),
+                is_saturated: false,
             }),
             errors: namespace.map(|namespace| self.errors(namespace)).unwrap_or_default(),
         }

@@ -5,18 +5,17 @@
 //! own queue. Free capacity goes to the namespace that has the least in progress.
 //!
 //! New work, such as a start, is always limited by a window, and waits behind the other calls of its namespace. So an
-//! overload builds up in a [`NewWorkQueue`], which can reject it, and work in progress still finishes.
+//! overload builds up in a [`NewWorkQueue`], which can reject it, and work in progress still finishes. A namespace's new work
+//! may also have a lower limit of its own: see [`CallTurns::limit_new_work`].
 //!
 //! A quiet namespace's request waits behind 48 or more requests of a flood. Lowering `limits.calls_without_turn` can
 //! cost the busy namespace more than half of its peak throughput.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    hash::Hash,
-    time::Duration,
-};
+use std::{collections::VecDeque, hash::Hash, time::Duration};
 
-use super::new_work::{NewWorkQueue, WaitLimits};
+use foldhash::HashMap;
+
+use super::new_work::{NewWork, NewWorkQueue};
 
 /// How long a namespace counts as active after a request.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
@@ -59,6 +58,14 @@ pub(super) enum TurnOffer {
     Later,
     /// The call is refused, since too many calls of its namespace wait, or it would wait too long.
     Refused,
+}
+
+/// What a call occupies while it is in progress.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallLoad {
+    /// A small call costs 1.
+    pub(super) cost: usize,
+    pub(super) is_new_work: bool,
 }
 
 /// How long a call was in progress, and how much of that it waited for threads.
@@ -151,6 +158,9 @@ struct CallLane<W> {
     /// Waiting calls other than new work, with their costs, oldest first.
     waiting: VecDeque<(usize, W)>,
     new_work: NewWorkQueue<W>,
+    /// The number of calls in progress that are new work.
+    new_in_progress: usize,
+    new_in_progress_max: usize,
     /// How many other calls have gone since the last call of `new_work`.
     overtakes: usize,
     busy_until: Duration,
@@ -158,23 +168,46 @@ struct CallLane<W> {
 
 impl<W> CallLane<W> {
     fn new() -> Self {
-        let (waiting, new_work) = (VecDeque::new(), NewWorkQueue::new());
-        Self { in_progress: 0, waiting, new_work, overtakes: 0, busy_until: Duration::ZERO }
+        Self {
+            in_progress: 0,
+            waiting: VecDeque::new(),
+            new_work: NewWorkQueue::new(),
+            new_in_progress: 0,
+            new_in_progress_max: usize::MAX,
+            overtakes: 0,
+            busy_until: Duration::ZERO,
+        }
+    }
+
+    fn admits_new_work(&self) -> bool {
+        self.new_in_progress < self.new_in_progress_max
+    }
+
+    /// True if a call waits only for room in the window.
+    fn has_ready_call(&self) -> bool {
+        !self.waiting.is_empty() || (self.new_work.len() > 0 && self.admits_new_work())
+    }
+
+    fn begin(&mut self, load: CallLoad) {
+        self.in_progress += load.cost;
+        self.new_in_progress += usize::from(load.is_new_work);
     }
 
     fn waiting_count(&self) -> usize {
         self.waiting.len() + self.new_work.len()
     }
 
-    fn pop(&mut self, now: Duration) -> Option<(usize, W)> {
+    fn pop(&mut self, now: Duration) -> Option<(CallLoad, W)> {
         if (self.waiting.is_empty() || self.overtakes >= OVERTAKES_MAX)
-            && let Some(call) = self.new_work.pop(now)
+            && self.admits_new_work()
+            && let Some((cost, waiter)) = self.new_work.pop(now)
         {
             self.overtakes = 0;
-            return Some(call);
+            return Some((CallLoad { cost, is_new_work: true }, waiter));
         }
         self.overtakes += 1;
-        self.waiting.pop_front()
+        let (cost, waiter) = self.waiting.pop_front()?;
+        Some((CallLoad { cost, is_new_work: false }, waiter))
     }
 }
 
@@ -211,7 +244,7 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
             wide: CallWindow::new(floor, WIDE_FLOORS, ShrinkRule::QueuedPercent(QUEUED_WIDE)),
             single: CallWindow::new(floor, WIDE_FLOORS, ShrinkRule::ThreadWait),
             in_progress: 0,
-            lanes: HashMap::new(),
+            lanes: HashMap::default(),
             rotation: VecDeque::new(),
             sweep_at: Duration::ZERO,
         }
@@ -240,24 +273,39 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         now < self.shared_until
     }
 
-    /// Admits, queues or refuses a call. New work has `limits`. After [`TurnOffer::Now`] or [`Self::next`], the call is
-    /// in progress until [`Self::finish`]. The waiter of new work is dropped if it has waited too long.
+    /// Sets how many calls of a namespace's new work may be in progress, however much room the window has. The limit
+    /// lapses while the namespace is idle.
+    pub(super) fn limit_new_work(&mut self, namespace: N, calls: usize) {
+        self.lanes.entry(namespace).or_insert_with(CallLane::new).new_in_progress_max =
+            calls.max(1);
+    }
+
+    /// True if new work of a namespace would be admitted at once by its own limit.
+    pub(super) fn admits_new_work(&self, namespace: N) -> bool {
+        self.lanes
+            .get(&namespace)
+            .is_none_or(|lane| lane.admits_new_work() && lane.new_work.len() == 0)
+    }
+
+    /// Admits, queues or refuses a call. After [`TurnOffer::Now`] or [`Self::next`], the call is in progress until
+    /// [`Self::finish`]. The waiter of new work is dropped if it has waited too long.
     pub(super) fn arrive(
         &mut self,
         now: Duration,
         namespace: N,
-        (cost, limits): (usize, Option<WaitLimits>),
+        (cost, work): (usize, Option<NewWork>),
         waiter: W,
     ) -> TurnOffer {
         if now >= self.sweep_at {
             self.sweep_at = now + ACTIVE_PERIOD;
-            self.lanes.retain(|_, lane| {
-                lane.in_progress + lane.waiting_count() > 0
+            self.lanes.retain(|own, lane| {
+                *own == namespace
+                    || lane.in_progress + lane.waiting_count() > 0
                     || now < lane.busy_until
                     || lane.new_work.is_rejecting(now)
             });
         }
-        let has_room = self.rotation.is_empty() && self.has_room(now);
+        let has_room = self.has_room(now) && !self.has_ready_call();
         let lane = self.lanes.entry(namespace).or_insert_with(CallLane::new);
         let waiting = lane.waiting_count();
         if lane.in_progress + waiting >= self.floor * BUSY_FLOORS {
@@ -265,20 +313,21 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         } else if now >= lane.busy_until {
             self.narrow_until = now + PROTECTION_PERIOD;
         }
-        if waiting == 0 && (has_room || lane.in_progress < self.floor) {
-            lane.in_progress += cost;
+        let is_held = work.is_some() && (waiting > 0 || !lane.admits_new_work());
+        if !is_held && !lane.has_ready_call() && (has_room || lane.in_progress < self.floor) {
+            lane.begin(CallLoad { cost, is_new_work: work.is_some() });
             self.in_progress += cost;
             return TurnOffer::Now;
         }
-        match limits {
+        match work {
             None if lane.waiting.len() >= WAITING_MAX => return TurnOffer::Refused,
             None => lane.waiting.push_back((cost, waiter)),
             Some(_) if lane.new_work.len() >= WAITING_MAX => {
                 lane.new_work.record_rejection(now);
                 return TurnOffer::Refused;
             }
-            Some(limits) => {
-                if !lane.new_work.push(now, cost, limits, waiter) {
+            Some(work) => {
+                if !lane.new_work.push(now, cost, work, waiter) {
                     return TurnOffer::Refused;
                 }
             }
@@ -301,39 +350,50 @@ impl<N: Copy + Eq + Hash, W> CallTurns<N, W> {
         &mut self,
         now: Duration,
         namespace: N,
-        cost: usize,
+        load: CallLoad,
         delay: Option<CallDelay>,
     ) {
-        self.in_progress -= cost;
+        self.in_progress -= load.cost;
         if let Some(lane) = self.lanes.get_mut(&namespace) {
-            lane.in_progress -= cost;
+            lane.in_progress -= load.cost;
+            lane.new_in_progress -= usize::from(load.is_new_work);
         }
         if let Some(delay) = delay {
-            let has_waiters = !self.rotation.is_empty();
-            self.window(now).record(delay, cost, has_waiters);
+            let has_waiters = self.has_ready_call();
+            self.window(now).record(delay, load.cost, has_waiters);
         }
     }
 
-    /// A waiting call that may go now, with its namespace and cost.
-    pub(super) fn next(&mut self, now: Duration) -> Option<(N, usize, W)> {
+    /// A waiting call that may go now, with its namespace.
+    pub(super) fn next(&mut self, now: Duration) -> Option<(N, CallLoad, W)> {
         loop {
-            let in_progress =
-                |namespace| self.lanes.get(namespace).map_or(0, |lane| lane.in_progress);
-            let (least, at) = self.rotation.iter().map(in_progress).zip(0..).min()?;
+            let (least, at) = self.ready_lanes().map(|(at, lane)| (lane.in_progress, at)).min()?;
             if least >= self.floor && !self.has_room(now) {
                 return None;
             }
             let namespace = self.rotation.remove(at)?;
             let lane = self.lanes.get_mut(&namespace)?;
             // All calls of the namespace may have waited too long.
-            let Some((cost, waiter)) = lane.pop(now) else { continue };
+            let Some((load, waiter)) = lane.pop(now) else { continue };
             if lane.waiting_count() > 0 {
                 self.rotation.push_back(namespace);
             }
-            lane.in_progress += cost;
-            self.in_progress += cost;
-            return Some((namespace, cost, waiter));
+            lane.begin(load);
+            self.in_progress += load.cost;
+            return Some((namespace, load, waiter));
         }
+    }
+
+    /// The namespaces with a call that waits only for room in the window, each with its place in the rotation.
+    fn ready_lanes(&self) -> impl Iterator<Item = (usize, &CallLane<W>)> {
+        let lanes = self.rotation.iter().enumerate();
+        lanes.filter_map(|(at, namespace)| {
+            self.lanes.get(namespace).filter(|lane| lane.has_ready_call()).map(|lane| (at, lane))
+        })
+    }
+
+    fn has_ready_call(&self) -> bool {
+        self.ready_lanes().next().is_some()
     }
 
     fn window(&mut self, now: Duration) -> &mut CallWindow {

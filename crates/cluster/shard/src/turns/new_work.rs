@@ -1,10 +1,15 @@
-//! The queue of one namespace's new work, such as starts and signals. It rejects what cannot finish in time. Pure.
+//! The queue of one namespace's new work, such as starts, signals and clients' reads. It rejects what cannot finish in
+//! time. Pure.
 //!
 //! Without that, a lasting overload would serve each call just as its caller gives up. The queue predicts a call's wait
 //! from its length and its recent pace. It trusts the prediction only after long waits have really occurred, because
 //! the pace is misleading while a burst is still arriving.
+//!
+//! Connections are served in turn. In a single line, callers with a long timeout would keep it too long for all others.
 
 use std::{collections::VecDeque, time::Duration};
+
+use foldhash::HashMap;
 
 /// Most time that is set aside for a call's commit and its response.
 const RESERVE_MAX: Duration = Duration::from_secs(2);
@@ -15,20 +20,21 @@ const REJECTION_GAP_MAX: Duration = Duration::from_secs(2);
 /// How long rejections must continue before the node reports an overload.
 const REPORTED_AFTER: Duration = Duration::from_secs(1);
 
-/// How long a call may wait in the queue.
+/// Who sent a call, and how long it may wait in the queue.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct WaitLimits {
+pub(crate) struct NewWork {
+    connection: u64,
     /// The call is rejected at once if a longer wait is predicted.
     expected: Duration,
     /// The call is rejected after this wait. The margin over `expected` absorbs errors of the prediction.
     pub(super) max: Duration,
 }
 
-impl WaitLimits {
-    /// The limits of a call whose deadline is `time_left` away.
-    pub(super) fn of(time_left: Duration) -> Self {
+impl NewWork {
+    /// A call of a client's connection, whose deadline is `time_left` away.
+    pub(crate) fn of(connection: u64, time_left: Duration) -> Self {
         let reserve = (time_left / 2).min(RESERVE_MAX);
-        Self { expected: time_left - reserve, max: time_left - reserve / 2 }
+        Self { connection, expected: time_left - reserve, max: time_left - reserve / 2 }
     }
 }
 
@@ -66,11 +72,23 @@ impl QueuePace {
     }
 }
 
+/// The waiting calls of one connection, oldest first.
+#[derive(Debug)]
+struct ConnectionCalls<W> {
+    calls: VecDeque<WaitingCall<W>>,
+    /// The total cost of `calls`.
+    cost: usize,
+}
+
 /// `W` represents a waiting call.
 #[derive(Debug)]
 pub(super) struct NewWorkQueue<W> {
-    calls: VecDeque<WaitingCall<W>>,
-    /// The total cost of `calls`.
+    /// The connections with waiting calls.
+    connections: HashMap<u64, ConnectionCalls<W>>,
+    /// The same connections. The one that was served last is at the back.
+    rotation: VecDeque<u64>,
+    len: usize,
+    /// The total cost of all calls.
     cost: usize,
     pace: QueuePace,
     /// The first and the latest rejection of the latest overload.
@@ -79,49 +97,70 @@ pub(super) struct NewWorkQueue<W> {
 
 impl<W> NewWorkQueue<W> {
     pub(super) fn new() -> Self {
-        Self { calls: VecDeque::new(), cost: 0, pace: QueuePace::default(), rejections: None }
+        let (connections, rotation) = (HashMap::default(), VecDeque::new());
+        Self {
+            connections,
+            rotation,
+            len: 0,
+            cost: 0,
+            pace: QueuePace::default(),
+            rejections: None,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.calls.len()
+        self.len
     }
 
     /// Queues a call. Returns false, and drops the waiter, if the call would wait too long.
-    pub(super) fn push(
-        &mut self,
-        now: Duration,
-        cost: usize,
-        limits: WaitLimits,
-        waiter: W,
-    ) -> bool {
-        if let Some(oldest) = self.calls.front() {
-            let has_long_waits =
-                self.is_rejecting(now) || now.saturating_sub(oldest.arrived) >= limits.expected / 2;
-            if has_long_waits
-                && self.pace.seconds_for(now, self.cost) > limits.expected.as_secs_f64()
-            {
-                self.record_rejection(now);
-                return false;
-            }
-        } else {
+    pub(super) fn push(&mut self, now: Duration, cost: usize, work: NewWork, waiter: W) -> bool {
+        if self.len == 0 {
             self.pace.measured_at = now;
+        } else if self.would_wait_too_long(now, work) {
+            self.record_rejection(now);
+            return false;
         }
-        self.cost += cost;
-        self.calls.push_back(WaitingCall { cost, arrived: now, expires: now + limits.max, waiter });
+        let own = self.connections.entry(work.connection).or_insert_with(|| {
+            self.rotation.push_back(work.connection);
+            ConnectionCalls { calls: VecDeque::new(), cost: 0 }
+        });
+        own.calls.push_back(WaitingCall { cost, arrived: now, expires: now + work.max, waiter });
+        own.cost += cost;
+        (self.len, self.cost) = (self.len + 1, self.cost + cost);
         true
     }
 
-    /// Takes the oldest call that still has time, with its cost. Drops the waiters of older calls.
+    fn would_wait_too_long(&self, now: Duration, work: NewWork) -> bool {
+        let own = self.connections.get(&work.connection);
+        let ahead = own.or_else(|| self.connections.get(self.rotation.front()?));
+        let oldest = ahead.and_then(|ahead| ahead.calls.front()).map_or(now, |call| call.arrived);
+        let has_long_waits =
+            self.is_rejecting(now) || now.saturating_sub(oldest) >= work.expected / 2;
+        let rounds = own.map_or(0, |own| own.cost) + 1;
+        let before = self.cost.min(rounds.saturating_mul(self.rotation.len()));
+        has_long_waits && self.pace.seconds_for(now, before) > work.expected.as_secs_f64()
+    }
+
+    /// Takes the next connection's oldest call that still has time, with its cost. Drops the waiters of older calls.
     pub(super) fn pop(&mut self, now: Duration) -> Option<(usize, W)> {
-        while let Some(WaitingCall { cost, expires, waiter, .. }) = self.calls.pop_front() {
-            self.cost -= cost;
+        loop {
+            let connection = *self.rotation.front()?;
+            let own = self.connections.get_mut(&connection)?;
+            let WaitingCall { cost, expires, waiter, .. } = own.calls.pop_front()?;
+            own.cost -= cost;
+            (self.len, self.cost) = (self.len - 1, self.cost - cost);
+            if own.calls.is_empty() {
+                self.connections.remove(&connection);
+                self.rotation.pop_front();
+            } else if now < expires {
+                self.rotation.rotate_left(1);
+            }
             if now < expires {
                 self.pace.record(now, cost);
                 return Some((cost, waiter));
             }
             self.record_rejection(now);
         }
-        None
     }
 
     pub(super) fn record_rejection(&mut self, now: Duration) {

@@ -1,4 +1,4 @@
-//! Remembers which nodes have just rejected a namespace's new work, so that similar calls are not even sent. Pure.
+//! Remembers which nodes have just rejected a connection's new work, so that similar calls are not even sent. Pure.
 //!
 //! A rejection costs a leader much of what a start does, so a large flood must end at the nodes that forward it. The
 //! pause is short compared with the leader's queue, which therefore never runs empty.
@@ -41,26 +41,33 @@ impl OverloadPause {
     }
 }
 
-/// The pauses by node and namespace.
+/// A node, a namespace, and a client's connection. The leader may still have room for other connections.
+type PauseKey = (u64, NamespaceId, u64);
+
+/// The pauses of this node.
 #[derive(Debug, Default)]
-pub(crate) struct OverloadedLeaders(HashMap<(u64, NamespaceId), OverloadPause>);
+pub(crate) struct OverloadedLeaders {
+    pauses: HashMap<PauseKey, OverloadPause>,
+    /// When the pauses that are over are next removed.
+    sweep_at: Duration,
+}
 
 impl OverloadedLeaders {
     /// Records that a node has rejected a call that had `time_left` until its deadline when it was sent.
-    pub(crate) fn record(&mut self, now: Duration, to: (u64, NamespaceId), time_left: Duration) {
-        self.0.retain(|_, pause| !pause.is_over(now));
+    pub(crate) fn record(&mut self, now: Duration, to: PauseKey, time_left: Duration) {
+        if now >= self.sweep_at {
+            self.sweep_at = now + PAUSE_MAX;
+            self.pauses.retain(|_, pause| !pause.is_over(now));
+        }
         // The rejections of calls that were already on their way must not prolong a pause.
-        self.0.entry(to).or_insert_with(|| OverloadPause::after(now, time_left));
+        if self.pauses.get(&to).is_none_or(|pause| pause.is_over(now)) {
+            self.pauses.insert(to, OverloadPause::after(now, time_left));
+        }
     }
 
     /// True if the node would reject a call that has `time_left` until its deadline.
-    pub(crate) fn rejects(
-        &self,
-        now: Duration,
-        to: (u64, NamespaceId),
-        time_left: Duration,
-    ) -> bool {
-        self.0.get(&to).is_some_and(|pause| pause.rejects(now, time_left))
+    pub(crate) fn rejects(&self, now: Duration, to: PauseKey, time_left: Duration) -> bool {
+        self.pauses.get(&to).is_some_and(|pause| pause.rejects(now, time_left))
     }
 }
 
@@ -71,15 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejection_briefly_stops_only_similar_calls_of_its_namespace_to_its_node() {
+    fn rejection_briefly_stops_only_similar_calls_of_its_connection_and_namespace_to_its_node() {
         let [flood, quiet] = [1, 2].map(|n| NamespaceId(Uuid::from_u128(n)));
         let (mut leaders, millis) = (OverloadedLeaders::default(), Duration::from_millis);
-        leaders.record(millis(1_000), (2, flood), millis(2_000));
-        leaders.record(millis(1_050), (2, flood), millis(2_000));
+        leaders.record(millis(1_000), (2, flood, 7), millis(2_000));
+        leaders.record(millis(1_050), (2, flood, 7), millis(2_000));
         let rejects = |now, to, time_left| leaders.rejects(millis(now), to, millis(time_left));
-        assert!(rejects(1_050, (2, flood), 2_010) && rejects(1_050, (2, flood), 500));
-        assert!(!rejects(1_050, (2, flood), 3_000), "it has more time");
-        assert!(!rejects(1_050, (2, quiet), 2_000) && !rejects(1_050, (3, flood), 2_000));
-        assert!(!rejects(1_070, (2, flood), 2_000), "the pause is over");
+        assert!(rejects(1_050, (2, flood, 7), 2_010) && rejects(1_050, (2, flood, 7), 500));
+        assert!(!rejects(1_050, (2, flood, 7), 3_000), "it has more time");
+        assert!(!rejects(1_050, (2, quiet, 7), 2_000) && !rejects(1_050, (3, flood, 7), 2_000));
+        assert!(!rejects(1_050, (2, flood, 8), 2_000), "it comes from another connection");
+        assert!(!rejects(1_070, (2, flood, 7), 2_000), "the pause is over");
     }
 }

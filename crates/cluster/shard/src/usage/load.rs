@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicI64, Ordering},
+    sync::atomic::{AtomicI64, AtomicU64, Ordering},
     time::Duration,
 };
 
-use everspan_types::ShardId;
+use everspan_types::{ShardId, Time};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -73,6 +73,8 @@ pub(crate) struct LoadMeter {
     calls: Mutex<CallCounts>,
     open: AtomicI64,
     bytes: AtomicI64,
+    /// The time of the first timer that has not fired, in nanoseconds since 1970; 0 if there is none.
+    first_timer: AtomicU64,
     /// While this replica copies the shard from another: when that began, and the bytes received so far.
     copy: Mutex<Option<(Duration, u64)>>,
 }
@@ -95,6 +97,19 @@ impl LoadMeter {
     pub(crate) fn copy_progress(&self, at: Duration) -> (u64, u64) {
         let (began, bytes) = self.copy.lock().unwrap_or_default();
         (bytes, (bytes as f64 / at.saturating_sub(began).as_secs_f64().max(0.1)) as u64)
+    }
+
+    /// Records the time of the first timer that has not fired.
+    pub(crate) fn record_first_timer(&self, at: Option<Time>) {
+        self.first_timer.store(at.map_or(0, Time::as_nanos), Ordering::Relaxed);
+    }
+
+    /// For how long the first timer has been due.
+    pub(crate) fn timer_delay(&self, now: Time) -> Duration {
+        match self.first_timer.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            nanos => now.since(Time::from_nanos(nanos)),
+        }
     }
 
     /// Records the number of open executions.

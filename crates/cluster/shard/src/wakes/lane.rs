@@ -63,7 +63,12 @@ impl WakeLane {
 
     /// The earliest time at which a timer of this queue may fire. None if the queue is empty.
     pub(super) fn due_at(&self) -> Option<Time> {
-        self.near.first().or(self.unread.as_ref()).map(|(at, _)| self.paused_until.max(*at))
+        self.first_time().map(|at| self.paused_until.max(at))
+    }
+
+    /// The time for which the queue's first timer was set.
+    pub(super) fn first_time(&self) -> Option<Time> {
+        self.near.first().or(self.unread.as_ref()).map(|(at, _)| *at)
     }
 
     /// Removes the queue's first timer if it is due, and returns its run. `horizon`, the end of the period whose timers

@@ -44,7 +44,6 @@ pub(super) async fn start_with_preview(
     }
     let (action, count) = action(session, &request, target.yes).await?;
     preview.await;
-    warn_about_rate(target.rps.unwrap_or_default());
     session.confirm(&action, target.yes).await?;
     if !target.yes {
         confirm_growth(session, &request, count).await?;
@@ -80,17 +79,6 @@ async fn confirm_growth(
     printer::warn(&format!("{} more match now, and nothing has changed yet", count - confirmed));
     let action = action.trim_end_matches(',');
     session.confirm(&format!("{action}, and any that match until the job starts,"), false).await
-}
-
-/// The API does not report the server's limit, so this compares with its default.
-fn warn_about_rate(requested: f32) {
-    let default = everspan_types::Limits::default().batch_executions_per_second_max;
-    if f64::from(requested) > default as f64 {
-        printer::warn(&format!(
-            "the server caps --rps at limits.batch_executions_per_second_max, which is {default} by default. \
-             `everspan batch update` raises the rate of a running job"
-        ));
-    }
 }
 
 /// What the job does, and to how many. With `--yes`, a count that fails does not stop the job.

@@ -26,8 +26,10 @@ pub(super) async fn update(
             )));
         }
         // The maximum protects the other namespaces.
+        let most = service.limits.batch_executions_per_second_max;
         if let Some(who) = who
-            && r.per_second > service.limits.batch_executions_per_second_max as f64
+            && most > 0
+            && r.per_second > most as f64
         {
             who.check(Needs::Admin, None)?;
         }
@@ -62,7 +64,9 @@ async fn find(service: &AdminService, name: &BatchName) -> Result<BatchJob> {
 
 fn details(service: &AdminService, job: &BatchJob) -> admin::BatchJobDetails {
     admin::BatchJobDetails {
-        per_second: job.per_second(service.limits.batch_executions_per_second_max),
+        per_second: job
+            .per_second(service.limits.batch_executions_per_second_max)
+            .unwrap_or_default(),
         // The count is stored before the progress, and a new leader repeats the last executions.
         already_closed: job.updates.already_closed.min(job.progress.done),
     }

@@ -242,10 +242,10 @@ impl Frontend {
 
     pub(crate) async fn count_activity_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::CountActivityExecutionsRequest,
     ) -> Result<api::CountActivityExecutionsResponse> {
-        let counted = self.count_within(&LISTS, (&r.namespace, &r.query)).await?;
+        let counted = self.count_within(&cx, &LISTS, (&r.namespace, &r.query)).await?;
         let groups = counted.groups.into_iter();
         let groups = groups
             .map(|group| AggregationGroup { group_values: group.group_values, count: group.count });

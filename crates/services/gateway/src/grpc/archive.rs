@@ -146,7 +146,7 @@ impl Frontend {
                 next_page_token: next.map(|token| token.to_bytes()).unwrap_or_default(),
             })
         };
-        Box::pin(cx.memory.read((namespace.id, false), read)).await
+        Box::pin(cx.memory.read((namespace.id, None), read)).await
     }
 
     /// A page of a history that the shard does not have. `missing` is the shard's error.
@@ -189,7 +189,7 @@ impl Frontend {
                 ..Default::default()
             })
         };
-        cx.memory.read((namespace.id, false), read).await
+        cx.memory.read((namespace.id, None), read).await
     }
 
     fn events_max(&self, requested: i32) -> usize {

@@ -12,7 +12,7 @@ use everspan_rpcs::{CallerIdentity, TIMEOUT, parse_timeout};
 use everspan_shard::TaskResponse;
 use everspan_types::{Principal, ResponseId, Sdk, Time};
 
-use crate::{flooding::FloodGuard, memory::CallMemory};
+use crate::{connections::CallSource, flooding::FloodGuard, memory::CallMemory};
 
 /// Timeout of a call without a deadline.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(60);
@@ -43,6 +43,7 @@ pub(crate) struct CallContext {
     pub(crate) job_creator: Option<Arc<Principal>>,
     /// The client's name, version and features.
     pub(crate) client: ClientInfo,
+    pub(crate) source: CallSource,
     pub(crate) memory: Arc<CallMemory>,
     /// How long the call has waited for memory.
     pub(crate) memory_wait: Duration,
@@ -79,10 +80,13 @@ impl ClientInfo {
     /// so only on a `NativeConnection`.
     pub(crate) fn uses_rust_core(&self) -> bool {
         let agent = self.user_agent.as_ref().and_then(|value| value.to_str().ok());
-        let is_sdk =
-            self.name.as_ref().is_some_and(|name| name.as_bytes().starts_with(b"temporal-"));
-        (is_sdk && agent.is_some_and(|agent| agent.contains("tonic/")))
+        (self.is_sdk() && agent.is_some_and(|agent| agent.contains("tonic/")))
             || CORE_SDKS.iter().any(|name| self.is_named(name))
+    }
+
+    /// True for Temporal's SDKs and tools.
+    pub(super) fn is_sdk(&self) -> bool {
+        self.name.as_ref().is_some_and(|name| name.as_bytes().starts_with(b"temporal-"))
     }
 
     /// Describes the sender of a request that has no identity.
@@ -159,6 +163,7 @@ impl CallContext {
             who,
             job_creator: None,
             client: ClientInfo::of(metadata),
+            source: CallSource::default(),
             memory,
             memory_wait: Duration::ZERO,
             flood_guard: None,

@@ -176,7 +176,7 @@ impl Frontend {
         let wants_close = r.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
         let is_page = !wants_close && (!waits || r.next_page_token.is_empty());
         let read = || self.send_request(&cx, &namespace, workflow_id.clone(), r.clone());
-        let answer = cx.memory.read((namespace.id, is_page), read);
+        let answer = cx.memory.read((namespace.id, is_page.then(|| cx.wait())), read);
         let response = answer.await;
         let mut response = match response {
             Err(missing @ Error::NotFound(_)) => {

@@ -73,7 +73,8 @@ impl Frontend {
             Ok(run.workflow_execution_info.map_or(0, |info| info.history_size_bytes))
         };
         // With its memo, a description may be as large as a page.
-        let bytes = timeout(cx.wait() / 2, cx.memory.read((namespace.id, true), read)).await;
+        let bytes =
+            timeout(cx.wait() / 2, cx.memory.read((namespace.id, Some(cx.wait())), read)).await;
         bytes
             .ok()
             .and_then(|bytes| usize::try_from(bytes.ok()?).ok())

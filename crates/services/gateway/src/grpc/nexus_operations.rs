@@ -195,10 +195,10 @@ impl Frontend {
 
     pub(crate) async fn count_nexus_operation_executions(
         &self,
-        _: CallContext,
+        cx: CallContext,
         r: api::CountNexusOperationExecutionsRequest,
     ) -> Result<api::CountNexusOperationExecutionsResponse> {
-        let counted = self.count_within(&LISTS, (&r.namespace, &r.query)).await?;
+        let counted = self.count_within(&cx, &LISTS, (&r.namespace, &r.query)).await?;
         let groups = counted.groups.into_iter();
         let groups = groups
             .map(|group| AggregationGroup { group_values: group.group_values, count: group.count });

@@ -137,9 +137,9 @@ impl Frontend {
         r: api::CountSchedulesRequest,
     ) -> Result<api::CountSchedulesResponse> {
         let namespace = self.namespace(&r.namespace)?;
-        let query = Arc::new(schedules(&namespace, &r.query, cx.now)?);
-        let counts = self.inner.shards.count(namespace.id, query).await?;
-        Ok(api::CountSchedulesResponse { count: counts.values().sum(), groups: Vec::new() })
+        let query = schedules(&namespace, &r.query, cx.now)?;
+        let count = self.count_runs(&cx, &namespace, query).await?.count;
+        Ok(api::CountSchedulesResponse { count, groups: Vec::new() })
     }
 
     /// Does a step of taking a schedule over from another server, and returns the schedule, if there is one.

@@ -4,9 +4,14 @@ use std::sync::Arc;
 
 use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
+use everspan_clock::{monotonic_time, now};
 use everspan_rpcs::{CallOrigin, CallerIdentity, Rpcs, Sender};
-use everspan_types::rpc::{RpcClass, WaitMode};
-use tokio::time::timeout;
+use everspan_shard::OVERLOAD_MESSAGE;
+use everspan_types::{
+    Time,
+    rpc::{RpcClass, WaitMode},
+};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::Instrument;
 
@@ -17,7 +22,7 @@ use super::{
     serve::{late, refuse, reject_flood, serve, serve_own},
 };
 use crate::{
-    connections::ConnectionInfo,
+    connections::{CallSource, ConnectionInfo},
     errors,
     memory::{CallMemory, LARGE},
 };
@@ -55,6 +60,7 @@ impl Services {
         };
         let mut cx = CallContext::with_memory(&headers, who, memory.clone());
         cx.client.address = connection.address;
+        cx.source = connection.record_call(method.rpc);
         let request = {
             let namespace = headers.get("temporal-namespace").and_then(|name| name.to_str().ok());
             let limit = frontend.request_bytes_max(self.message_bytes_max, namespace);
@@ -62,9 +68,12 @@ impl Services {
             let request = request.or_else(late).map_err(|error| errors::status(&error))?;
             request.map_err(|status| super::sizes::with_remedy(status, limit, namespace))?
         };
+        let deadline = cx.client.is_sdk().then_some(cx.deadline);
         if let Some(response) =
             reject_flood(frontend, method, (&cx, &connection.flood_guard), &request)
         {
+            drop((request, headers));
+            delay_rejection(connection, deadline).await;
             return Ok(response);
         }
         // The audit log needs each decoded request.
@@ -84,13 +93,30 @@ impl Services {
         let is_tracked = method.returns_tasks && frontend.faults().is_none();
         let tasks = is_tracked.then(|| frontend.shards().begin_response()).flatten().map(Arc::new);
         cx.response.clone_from(&tasks);
-        let answer = serve(frontend, method, cx, request)?.instrument(span).await?;
+        let answer = match serve(frontend, method, cx, request)?.instrument(span).await {
+            Ok(answer) => answer,
+            Err(status) => {
+                if status.message() == OVERLOAD_MESSAGE {
+                    delay_rejection(connection, deadline).await;
+                }
+                return Err(status);
+            }
+        };
         if let (Some(tasks), Some(observer)) = (&tasks, &frontend.inner.observer)
             && observer.counts_tasks()
         {
             tasks.record_sent();
         }
         Ok(message::respond(answer, wants_gzip, &memory)?.map(|body| body.with_tasks(tasks)))
+    }
+}
+
+/// Holds back the rejection of an SDK's call during a lasting overload. `deadline` is none for other clients.
+async fn delay_rejection(connection: &ConnectionInfo, deadline: Option<Time>) {
+    let Some(deadline) = deadline else { return };
+    let delay = connection.flood_guard.delay_of_rejection(monotonic_time(), deadline.since(now()));
+    if !delay.is_zero() {
+        Box::pin(sleep(delay)).await;
     }
 }
 
@@ -123,6 +149,7 @@ impl Rpcs for Services {
         let frontend = &self.frontend;
         let CallOrigin::Client(who) = &sender.origin else {
             let mut cx = CallContext::new(&headers, CallerIdentity::Anyone);
+            cx.source = CallSource::SERVER;
             if let CallOrigin::Job(creator) = &sender.origin {
                 cx.job_creator = Some(creator.clone());
             }

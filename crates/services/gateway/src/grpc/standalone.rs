@@ -47,12 +47,13 @@ impl Frontend {
     /// Counts the executions of a division that match a filter.
     pub(super) async fn count_within(
         &self,
+        cx: &CallContext,
         division: &Division<'_>,
         (namespace, filter): (&str, &str),
     ) -> Result<CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(namespace)?;
         let query = Query::parse_count(filter, &attribute_types(division, &namespace), now())?;
-        self.count_runs(&namespace, query.within(division)).await
+        self.count_runs(cx, &namespace, query.within(division)).await
     }
 }
 

@@ -66,7 +66,8 @@ impl Frontend {
     pub async fn inactive_copies(&self, namespace: &str) -> Result<(u64, String)> {
         let namespace = self.meta().snapshot().namespace(namespace)?;
         let filter = format!("{MODE_ATTRIBUTE} = '{INACTIVE_COPY}'");
-        let counted = self.count_runs(&namespace, self.parse(&namespace, &filter)?).await?;
+        let query = Arc::new(self.parse(&namespace, &filter)?);
+        let counted = count_response(self.shards().count(namespace.id, query).await?);
         Ok((counted.count.unsigned_abs(), filter))
     }
 
@@ -86,10 +87,13 @@ impl Frontend {
     /// `UNAVAILABLE` if a shard has no leader.
     pub(super) async fn count_runs(
         &self,
+        cx: &CallContext,
         namespace: &Namespace,
         query: Query,
     ) -> Result<api::CountWorkflowExecutionsResponse> {
-        Ok(count_response(self.inner.shards.count(namespace.id, Arc::new(query)).await?))
+        let query = Arc::new(query);
+        let count = || self.shards().count(namespace.id, query.clone());
+        Ok(count_response(self.search_in_turn(cx, namespace, count).await?))
     }
 
     /// Lists a page of runs. Also returns the next page token, which is empty at the end.
@@ -117,7 +121,9 @@ impl Frontend {
             Some(token.cursor)
         };
         let with_failure = shows_failures(&query);
-        let page = self.inner.shards.list(namespace.id, Arc::new(query), after, size);
+        let query = Arc::new(query);
+        let list = || self.shards().list(namespace.id, query.clone(), after, size);
+        let page = self.search_in_turn(cx, namespace, list);
         let page = tokio::time::timeout(cx.wait().saturating_sub(SEARCH_MARGIN), page).await;
         let page = page.map_err(|_| {
             let why = "context deadline exceeded: the search has found no match yet; narrow the \
@@ -185,6 +191,6 @@ impl Frontend {
     ) -> Result<api::CountWorkflowExecutionsResponse> {
         let namespace = self.namespace(&r.namespace)?;
         let query = Query::parse_count(&r.query, &|name| custom_type(&namespace, name), cx.now)?;
-        self.count_runs(&namespace, query).await
+        self.count_runs(&cx, &namespace, query).await
     }
 }

@@ -104,7 +104,7 @@ impl View for DeploymentList {
     }
 
     async fn wait_for_change(&mut self, _: &Visit) {
-        // A namespace allows few lists a second.
+        // A namespace may allow few lists a second.
         tokio::time::sleep(live::RENDER_INTERVAL * 2).await;
     }
 }

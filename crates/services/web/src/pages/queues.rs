@@ -136,6 +136,8 @@ pub(super) fn state(queue: &ListedQueue, now: Time) -> QueueState {
         fine(Tone::Plain, format!("Rate-limited to {}", pace(limit)))
     } else if queue.workers == 0 {
         is(QueueNeed::Nothing, Mark::Waits, Tone::Plain, "Waiting for a worker".into())
+    } else if let Some(verdict) = verdict(queue, StuckCause::ServerBusy) {
+        is(QueueNeed::Nothing, Mark::Stuck, Tone::Wait, about_it(verdict, now))
     } else if let Some(line) = busy.filter(|_| lag.abs() < LAG_MIN || !is_behind) {
         is(QueueNeed::Nothing, Mark::Waits, Tone::Plain, line)
     } else if !is_behind {

@@ -233,6 +233,8 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         | StuckCause::QueueStalled
         | StuckCause::RateLimited
         | StuckCause::NearLimit
+        | StuckCause::NearQuota
+        | StuckCause::QuotaFull
         | StuckCause::Paused
         | StuckCause::Resuming
         | StuckCause::ActivitiesPaused
@@ -258,6 +260,7 @@ fn verdict_trouble(group: &StuckGroup, code: Option<&Failure>) -> Option<Trouble
         StuckCause::NoWorker
         | StuckCause::WorkerGone
         | StuckCause::WorkersBusy
+        | StuckCause::ServerBusy
         | StuckCause::ServerError
         | StuckCause::TaskLost
         | StuckCause::LosesWorkers

@@ -4,7 +4,7 @@ use std::{fmt::Debug, time::Duration};
 
 use everspan_execution::state::Info;
 use everspan_storage::Batch;
-use everspan_types::{Error, Offer, Poller, Time};
+use everspan_types::{Error, NamespaceId, Offer, Poller, Time};
 use parking_lot::Mutex;
 use uuid::Uuid;
 
@@ -47,6 +47,11 @@ pub trait Driver {
     /// True if several namespaces share the node. Scans and wake-ups then work in shorter steps.
     #[inline]
     fn is_shared(&self) -> bool {
+        false
+    }
+
+    /// True if this node's threads limit how fast the backlog of a namespace drains.
+    fn is_saturated(&self, _: NamespaceId) -> bool {
         false
     }
 

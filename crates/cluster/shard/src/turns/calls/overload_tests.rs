@@ -10,6 +10,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a call counts as in progress after its shard has received it.
 const TURN_MAX: Duration = Duration::from_millis(50);
 
+const NEW_WORK: CallLoad = CallLoad { cost: 1, is_new_work: true };
+
 /// Calls that arrive evenly, from the start on.
 #[derive(Clone, Copy)]
 struct OpenLoad {
@@ -65,13 +67,20 @@ fn simulate(
     }
     while let Some(Reverse((now, n, ended))) = events.pop() {
         let (OpenLoad { namespace, timeout, .. }, mut going) = (loads[n], Vec::new());
+        // Each load has a connection of its own.
+        let work = timeout.map(|timeout| NewWork::of(n as u64, timeout));
         if let Some((queued, total)) = ended {
-            turns.finish(now, namespace, 1, Some(delay(queued, total)));
+            turns.finish(
+                now,
+                namespace,
+                CallLoad { cost: 1, is_new_work: work.is_some() },
+                Some(delay(queued, total)),
+            );
             going.extend(std::iter::from_fn(|| turns.next(now)).map(|(.., call)| (call, true)));
         } else if !turns.record_request(now, namespace) && timeout.is_none() {
             going.push(((n, now), false));
         } else {
-            match turns.arrive(now, namespace, (1, timeout.map(WaitLimits::of)), (n, now)) {
+            match turns.arrive(now, namespace, (1, work), (n, now)) {
                 TurnOffer::Now => going.push(((n, now), true)),
                 TurnOffer::Later => {}
                 TurnOffer::Refused => all[n].rejected_at_once += 1,
@@ -153,15 +162,48 @@ fn new_work_is_not_starved_by_other_calls_of_its_namespace() {
 #[test]
 fn fewer_calls_are_admitted_only_while_requests_wait_unread() {
     let mut turns = CallTurns::new(4);
-    let limits = Some(WaitLimits::of(SECOND * 30));
+    let limits = Some(NewWork::of(1, SECOND * 30));
     (0..10_000).for_each(|_| _ = turns.arrive(T0, 1, (1, limits), ()));
     let mut in_progress_after = |was_intake_slow| {
         for _ in 0..2_000 {
-            turns.finish(T0, 1, 1, Some(CallDelay { was_intake_slow, ..CallDelay::default() }));
+            turns.finish(
+                T0,
+                1,
+                NEW_WORK,
+                Some(CallDelay { was_intake_slow, ..CallDelay::default() }),
+            );
             while turns.next(T0).is_some() {}
         }
         turns.in_progress
     };
     assert_eq!(in_progress_after(true), 4 * SLOW_FLOORS);
     assert!(in_progress_after(false) > 4 * WIDE_FLOORS);
+}
+
+#[test]
+fn connection_with_short_timeout_is_served_beside_a_backlog_with_a_long_one() {
+    let job = OpenLoad { timeout: Some(SECOND * 30), ..OpenLoad::starts(4_000, 40) };
+    let signals = OpenLoad::starts(20, 40);
+    let (all, _) = simulate(NODE, &[job, signals]);
+    assert!(all[0].slowest_from(T0) > SECOND * 20 && all[0].rejected_at_once > 0);
+    assert_eq!(all[1].served.len() as u32, signals.count);
+    assert!(all[1].slowest_from(T0) < SECOND / 5);
+}
+
+#[test]
+fn limited_new_work_delays_neither_other_calls_nor_other_namespaces() {
+    let (mut turns, work) = (CallTurns::new(4).with_batching(), Some(NewWork::of(1, SECOND * 30)));
+    turns.limit_new_work(1, 2);
+    let mut arrive = |namespace, work| turns.arrive(T0, namespace, (1, work), ());
+    assert_eq!(
+        [(); 3].map(|()| arrive(1, work)),
+        [TurnOffer::Now, TurnOffer::Now, TurnOffer::Later]
+    );
+    for _ in 0..20 {
+        assert_eq!([arrive(1, None), arrive(2, work)], [TurnOffer::Now; 2]);
+    }
+    turns.finish(T0, 2, NEW_WORK, None);
+    assert!(turns.next(T0).is_none());
+    turns.finish(T0, 1, NEW_WORK, None);
+    assert!(turns.next(T0).is_some_and(|(namespace, load, ())| namespace == 1 && load.is_new_work));
 }

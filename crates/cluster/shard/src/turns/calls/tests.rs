@@ -11,6 +11,10 @@ fn micros(n: u64) -> Duration {
     Duration::from_micros(n)
 }
 
+fn other_call(cost: usize) -> CallLoad {
+    CallLoad { cost, is_new_work: false }
+}
+
 pub(super) fn delay(queued: Duration, total: Duration) -> CallDelay {
     CallDelay { queued, total, was_intake_slow: false }
 }
@@ -66,8 +70,8 @@ fn random_calls_keep_order_within_namespace_and_none_starves() {
             } else if !running.is_empty() {
                 let (namespace, cost) = running.swap_remove(below(running.len()));
                 let delay = delay(micros(below(60) as u64), micros(100));
-                turns.finish(now, namespace, cost, Some(delay));
-                while let Some((namespace, cost, number)) = turns.next(now) {
+                turns.finish(now, namespace, other_call(cost), Some(delay));
+                while let Some((namespace, CallLoad { cost, .. }, number)) = turns.next(now) {
                     assert_eq!(number, went[namespace], "seed {seed}");
                     went[namespace] += 1;
                     running.push((namespace, cost));
@@ -118,7 +122,7 @@ fn latencies(loads: &[ModelLoad], commit: Duration) -> Vec<Vec<Duration>> {
             }
             events.push(Reverse((now + loads[n].pause, n, None)));
             if has_turn {
-                turns.finish(now, n, loads[n].cost, Some(delay(queued, total)));
+                turns.finish(now, n, other_call(loads[n].cost), Some(delay(queued, total)));
                 going
                     .extend(std::iter::from_fn(|| turns.next(now)).map(|(n, _, at)| (n, at, true)));
             }
@@ -172,8 +176,8 @@ fn busy_namespace_keeps_48_calls_in_progress_by_default_beside_a_quiet_one() {
     let only_queued = Some(delay(WORK, WORK));
     for _ in 0..500 {
         assert_eq!(turns.arrive(T0, 2, (1, None), ()), TurnOffer::Now);
-        turns.finish(T0, 2, 1, only_queued);
-        turns.finish(T0, 1, 1, only_queued);
+        turns.finish(T0, 2, other_call(1), only_queued);
+        turns.finish(T0, 1, other_call(1), only_queued);
         while turns.next(T0).is_some() {}
         assert_eq!(turns.in_progress, 48);
     }

@@ -37,7 +37,7 @@ pub(super) fn draw(
     // A backlog's line says more than the one about its busy workers.
     let mut listing = listing.clone();
     listing.delays.retain(|delay| {
-        delay.cause != StuckCause::WorkersBusy
+        !matches!(delay.cause, StuckCause::WorkersBusy | StuckCause::ServerBusy)
             || !late.iter().any(|queue| queue.name == delay.subject)
     });
     let causes =
