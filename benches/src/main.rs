@@ -24,7 +24,6 @@
 //!   ├─▶ lists: lists, counts and the web UI over many executions; the cost of indexes
 //!   ├─▶ list_shards: the first page of a list, with few shards and with many
 //!   ├─▶ neighbour: starts of a quiet namespace beside floods of another
-//!   ├─▶ overload: successful starts against the offered load
 //!   ├─▶ crowd: many open workflows with random keys; a neighbour's timers behind theirs
 //!   ├─▶ sql: `everspan sql` over many runs
 //!   ├─▶ moving: workflows that `everspan import` moves
@@ -57,7 +56,6 @@ mod memory;
 mod moving;
 mod neighbour;
 mod nodes;
-mod overload;
 mod ratios;
 mod report;
 mod restore;
@@ -144,8 +142,6 @@ enum Command {
     ListShards(list_shards::ListShards),
     /// Starts of a quiet namespace, while another floods the server with starts, lists or counts
     Neighbour(neighbour::Neighbour),
-    /// Successful starts against the offered load, from callers that do not wait for each other
-    Overload(overload::Overload),
     /// Many open workflows with random keys, and a neighbour's timers when they all time out
     Crowd(crowd::Crowd),
     /// `everspan sql` over many runs, live and archived
@@ -303,7 +299,6 @@ async fn run(command: Command) -> Result {
         Command::Lists(lists) => lists.run().await,
         Command::ListShards(lists) => lists.run().await,
         Command::Neighbour(neighbour) => neighbour.run().await,
-        Command::Overload(overload) => overload.run().await,
         Command::Crowd(crowd) => crowd.run().await,
         Command::Sql(sql) => sql.run().await,
         Command::Moving(moving) => moving.run().await,

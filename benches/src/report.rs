@@ -17,10 +17,6 @@ impl Latencies {
         self.0.extend(others.0);
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.0.len()
-    }
-
     pub(crate) fn sorted(mut self) -> Self {
         self.0.sort_unstable();
         self

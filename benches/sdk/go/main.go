@@ -4,6 +4,7 @@
 //	driver relay -delay 500us LISTEN=TARGET...
 //	driver shop [-interval 100ms] ADDRESS...
 //	driver turnover ADDRESS...
+//	driver overload [-pollers N] ADDRESS...
 //
 // All commands print a line when they are ready. Then they answer each line of JSON on standard
 // input with one on standard output, until the input ends.
@@ -18,9 +19,11 @@ import (
 )
 
 func main() {
-	commands := map[string]func([]string) error{"work": work, "relay": relay, "shop": runShop, "turnover": runTurnover}
+	commands := map[string]func([]string) error{
+		"work": work, "relay": relay, "shop": runShop, "turnover": runTurnover, "overload": runOverload,
+	}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("expected the command work, relay, shop or turnover")
+		log.Fatal("expected the command work, relay, shop, turnover or overload")
 	}
 	if err := commands[os.Args[1]](os.Args[2:]); err != nil {
 		log.Fatal(err)
