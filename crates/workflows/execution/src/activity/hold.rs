@@ -72,7 +72,8 @@ impl Transaction<'_> {
         let (now, counts_pauses) = (self.ctx.now, self.state.counts_pauses());
         // A reset may have restarted a timeout meanwhile.
         let moved = |time: Time| (time + now.since(since)).min(now).max(time);
-        let before = self.waiting_activity(id);
+        // A run that closed has withdrawn its offers.
+        let before = self.waiting_activity(id).filter(|_| self.state.is_running());
         let Some(activity) = self.state.activities.get_mut(&id) else { return };
         activity.held_since = None;
         activity.attempt_scheduled_time = moved(activity.attempt_scheduled_time);
