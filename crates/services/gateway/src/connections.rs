@@ -50,6 +50,8 @@ const STRANGERS_CALLS_MAX: usize = 100;
 /// Most unauthenticated calls on a connection while the client reads no answers. Each stays in memory with its
 /// answer.
 const UNREAD_MAX: usize = 1_000;
+/// Most rejections of a connection that are held back at a time: see [`crate::flooding`].
+const HELD_REJECTIONS_MAX: usize = 25_000;
 /// Length of the preface that every HTTP/2 client sends first.
 const PREFACE: usize = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
 
@@ -126,6 +128,7 @@ pub(crate) struct ConnectionInfo {
     certificate: Option<Certificate>,
     /// Permits for unauthenticated calls.
     permits: Permits,
+    rejection_permits: Permits,
     /// Unauthenticated calls since the client last read something.
     unread: AtomicUsize,
     intake: Arc<Intake>,
@@ -184,6 +187,7 @@ impl ConnectionInfo {
             stays: AtomicBool::new(false),
             certificate,
             permits: Permits::new(STRANGERS_CALLS_MAX),
+            rejection_permits: Permits::new(HELD_REJECTIONS_MAX),
             unread: AtomicUsize::new(0),
             intake: Arc::default(),
             memory: Arc::default(),
@@ -235,6 +239,11 @@ impl ConnectionInfo {
     pub(crate) fn permit_for_stranger(&self) -> Option<Permit> {
         self.unread.fetch_add(1, Ordering::Relaxed);
         self.permits.take()
+    }
+
+    /// Takes a permit to hold back a rejection, if one is free.
+    pub(crate) fn permit_for_rejection(&self) -> Option<Permit> {
+        self.rejection_permits.take()
     }
 
     /// Resets the count of unread calls if the client accepted bytes.

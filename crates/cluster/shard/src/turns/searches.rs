@@ -20,11 +20,16 @@ const TRIAL_TIME: Duration = Duration::from_secs(1);
 pub(crate) struct SearchTurns {
     searches: Turns,
     trials: Turns,
+    trial_time: Duration,
 }
 
 impl SearchTurns {
     pub(crate) fn new() -> Self {
-        Self { searches: Turns::with_places(), trials: Turns::with_places() }
+        Self {
+            searches: Turns::with_places(),
+            trials: Turns::with_places(),
+            trial_time: TRIAL_TIME,
+        }
     }
 
     /// The namespace whose searches keep being rejected, if any.
@@ -51,7 +56,7 @@ impl SearchTurns {
         self.trials.set_places(namespace, 1);
         let trial = self.trials.take(namespace, 0, work()).await?;
         let mut begun = Box::pin(search());
-        if let Ok(answer) = timeout(TRIAL_TIME, &mut begun).await {
+        if let Ok(answer) = timeout(self.trial_time, &mut begun).await {
             return answer;
         }
         drop(trial);
@@ -68,56 +73,66 @@ impl SearchTurns {
 mod tests {
     use std::cell::RefCell;
 
-    use futures::future::{join, join_all};
-    use tokio::time::sleep;
+    use futures::{
+        FutureExt,
+        future::{join, join_all, pending},
+    };
+    use tokio::{sync::Semaphore, time::sleep};
     use uuid::Uuid;
 
     use super::*;
     use crate::turns::is_overload_error;
 
-    const SECOND: Duration = Duration::from_secs(1);
+    const HOUR: Duration = Duration::from_secs(3_600);
     const CLIENT: (NamespaceId, u64) = (NamespaceId(Uuid::nil()), 1);
 
-    /// Runs a search that takes `time`. Returns when it ended.
-    async fn search(
-        turns: &SearchTurns,
-        of: (NamespaceId, u64),
-        time: Duration,
-    ) -> Result<Instant> {
-        let search = || async {
-            sleep(time).await;
-            Ok(Instant::now())
-        };
-        turns.run(of, SECOND * 60, search).await
+    /// A search whose first poll does not finish it counts as long.
+    fn turns() -> SearchTurns {
+        SearchTurns { trial_time: Duration::ZERO, ..SearchTurns::new() }
     }
 
-    #[tokio::test(start_paused = true)]
+    /// Fills a namespace's places with searches that never end.
+    fn endless(turns: &SearchTurns) -> impl Sized {
+        [(); SEARCHES_MAX].map(|()| {
+            let mut search = Box::pin(turns.run(CLIENT, HOUR, pending::<Result<()>>));
+            assert!(search.as_mut().now_or_never().is_none());
+            search
+        })
+    }
+
+    #[tokio::test]
     async fn long_searches_run_three_at_a_time_and_end_oldest_first() {
-        let (turns, began, ended) = (SearchTurns::new(), Instant::now(), RefCell::new(Vec::new()));
-        let one = async |n: u64| {
-            let at = search(&turns, CLIENT, SECOND * 5).await.unwrap();
-            ended.borrow_mut().push((n, (at - began).as_secs()));
+        let (turns, may_end, begun) = (turns(), Semaphore::new(0), RefCell::new(Vec::new()));
+        let search = async |n: u32| {
+            begun.borrow_mut().push(n);
+            may_end.acquire().await.unwrap().forget();
+            Ok(())
         };
-        join_all((0..9).map(one)).await;
-        assert_eq!(ended.into_inner(), (0..9).map(|n| (n, (n / 3 + 1) * 5)).collect::<Vec<_>>());
+        let all = join_all((0..6).map(|n| turns.run(CLIENT, HOUR, move || search(n))));
+        let end_all = async {
+            // Each of the last three has had its trial and waits for a place.
+            while begun.borrow().len() < 6 || turns.trials.try_take(CLIENT.0, 1).is_none() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            may_end.add_permits(6);
+        };
+        assert!(join(all, end_all).await.0.iter().all(Result::is_ok));
+        assert_eq!(*begun.borrow(), [0, 1, 2, 3, 4, 5, 3, 4, 5]);
     }
 
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn quick_search_and_other_namespace_do_not_wait_for_long_searches() {
-        let (turns, began) = (SearchTurns::new(), Instant::now());
-        let long = join_all((0..4).map(|_| search(&turns, CLIENT, SECOND * 20)));
-        let other = (NamespaceId(Uuid::max()), 1);
-        let others = join(search(&turns, CLIENT, TRIAL_TIME / 100), search(&turns, other, SECOND));
-        let (_, (quick, other)) = join(long, others).await;
-        assert!(quick.unwrap() - began < TRIAL_TIME * 2);
-        assert_eq!((other.unwrap() - began).as_secs(), 1);
+        let turns = turns();
+        let _long = endless(&turns);
+        assert_eq!(turns.run(CLIENT, HOUR, async || Ok(7)).now_or_never(), Some(Ok(7)));
+        assert!(turns.searches.try_take(NamespaceId(Uuid::max()), SEARCHES_MAX).is_some());
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn search_that_would_wait_for_half_of_its_time_is_rejected() {
-        let turns = SearchTurns::new();
-        let all = join_all((0..4).map(|_| search(&turns, CLIENT, SECOND * 40))).await;
-        let rejected = all.iter().map(|one| one.as_ref().is_err_and(is_overload_error));
-        assert_eq!(rejected.collect::<Vec<_>>(), [false, false, false, true]);
+    #[tokio::test]
+    async fn long_search_that_gets_no_place_in_time_is_rejected() {
+        let turns = turns();
+        let _long = endless(&turns);
+        let late = turns.run(CLIENT, Duration::from_millis(10), pending::<Result<()>>).await;
+        assert!(late.is_err_and(|error| is_overload_error(&error)));
     }
 }

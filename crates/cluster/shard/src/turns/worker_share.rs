@@ -25,7 +25,7 @@ const THREAD_WAIT_MIN: Duration = Duration::from_millis(1);
 const BURST_PERIOD: Duration = Duration::from_secs(10);
 /// A limit is the number of calls that are admitted in this time. A limit on calls in progress would not do: queued
 /// calls follow each other without a pause, so even one at a time can take half of a thread.
-pub(super) const PACE_INTERVAL: Duration = Duration::from_millis(50);
+const PACE_INTERVAL: Duration = Duration::from_millis(50);
 /// The limit with which limiting begins, and the one at which it ends.
 const LIMIT_FIRST: usize = 128;
 const LIMIT_LAST: usize = 4_096;
@@ -46,6 +46,8 @@ pub(super) struct WorkerShare {
     crowded_for: Duration,
     limit: Option<usize>,
     saturated_until: Duration,
+    /// Steps through the percentages of [`Self::next_hold`].
+    paced: u32,
 }
 
 impl WorkerShare {
@@ -58,6 +60,7 @@ impl WorkerShare {
             crowded_for: Duration::ZERO,
             limit: None,
             saturated_until: Duration::ZERO,
+            paced: 0,
         }
     }
 
@@ -79,6 +82,13 @@ impl WorkerShare {
     pub(super) fn limit(&mut self, now: Duration) -> Option<usize> {
         self.advance(now);
         self.limit
+    }
+
+    /// For how long the next admitted call counts against the limit. The times vary around [`PACE_INTERVAL`], since calls
+    /// that are admitted together would make the workers wait even on an idle thread.
+    pub(super) fn next_hold(&mut self) -> Duration {
+        self.paced = (self.paced + 37) % 101;
+        PACE_INTERVAL * (50 + self.paced) / 100
     }
 
     /// True if the node, and not the number of workers, limits how fast the backlog drains.
@@ -107,14 +117,15 @@ impl WorkerShare {
             if self.limit.is_some() || self.crowded_for == BURST_PERIOD {
                 let responses = f64::from(self.calls) * PACE_INTERVAL.div_duration_f64(period);
                 let least = responses / RESPONSES_PER_NEW_CALL;
-                let smaller = self.limit.map_or(LIMIT_FIRST, |limit| limit / 2);
+                let smaller = self.limit.map_or(LIMIT_FIRST, |limit| limit - limit.div_ceil(4));
                 self.limit = Some(smaller.max(least as usize).max(1));
                 self.saturated_until = now + REPORT_PERIOD;
             }
         } else {
             self.crowded_for = self.crowded_for.saturating_sub(period / 2);
-            let has_workers = self.calls > 0;
-            let larger = self.limit.map(|limit| limit + limit.div_ceil(4));
+            let (has_workers, parts) =
+                (self.calls > 0, if now < self.backlog_until { 12 } else { 3 });
+            let larger = self.limit.map(|limit| limit + limit.div_ceil(parts));
             self.limit = larger.filter(|limit| has_workers && *limit < LIMIT_LAST);
         }
         (self.period_began, self.calls, self.sum) = (now, 0, CallDelay::default());
@@ -170,10 +181,10 @@ mod tests {
                 share.record_call(now, delay);
                 events.push(Reverse((now + delay.total + model.pause, false)));
             }
-            admitted.retain(|at| now < *at + PACE_INTERVAL);
+            admitted.retain(|until| now < *until);
             while starts < WINDOW && admitted.len() < share.limit(now).unwrap_or(usize::MAX) {
                 starts += 1;
-                admitted.push(now);
+                admitted.push(now + share.next_hold());
                 events.push(Reverse((now + serve(true).total, true)));
             }
         }

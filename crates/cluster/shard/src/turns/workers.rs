@@ -14,16 +14,13 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
-use super::{
-    CallTimes, NewWork, Turns,
-    worker_share::{PACE_INTERVAL, WorkerShare},
-};
+use super::{CallTimes, NewWork, Turns, worker_share::WorkerShare};
 
 /// The workers' shares of a node's time. Without a backlog, a call pays for one atomic read.
 pub(crate) struct WorkerShares {
     is_in_use: AtomicBool,
     namespaces: Mutex<HashMap<NamespaceId, WorkerShare>>,
-    /// The queues of limited new work. Each admitted call keeps its place for [`PACE_INTERVAL`].
+    /// The queues of limited new work. Each admitted call keeps its place for [`WorkerShare::next_hold`].
     paced: Turns,
 }
 
@@ -70,7 +67,6 @@ impl WorkerShares {
         self.with(namespace, |share, now| share.record_call(now, times.delay(sent, now)));
     }
 
-    /// How many calls of a namespace's new work are admitted in each [`PACE_INTERVAL`], if that is limited.
     fn limit(&self, namespace: NamespaceId) -> Option<usize> {
         self.with(namespace, WorkerShare::limit).flatten()
     }
@@ -87,9 +83,9 @@ impl WorkerShares {
         let Some(limit) = self.limit(namespace) else { return Ok(()) };
         self.paced.set_places(namespace, limit);
         let turn = Box::pin(self.paced.take(namespace, 0, Some(work()))).await?;
-        let shares = self.clone();
+        let (shares, hold) = (self.clone(), self.with(namespace, |share, _| share.next_hold()));
         tokio::spawn(async move {
-            sleep(PACE_INTERVAL).await;
+            sleep(hold.unwrap_or_default()).await;
             shares.paced.set_places(namespace, shares.limit(namespace).unwrap_or(usize::MAX));
             drop(turn);
         });

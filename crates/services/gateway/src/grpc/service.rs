@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Response};
 use bytes::Bytes;
 use everspan_clock::{monotonic_time, now};
+use everspan_memory::{Fill, Pool, budget};
 use everspan_rpcs::{CallOrigin, CallerIdentity, Rpcs, Sender};
 use everspan_shard::OVERLOAD_MESSAGE;
 use everspan_types::{
@@ -115,7 +116,11 @@ impl Services {
 async fn delay_rejection(connection: &ConnectionInfo, deadline: Option<Time>) {
     let Some(deadline) = deadline else { return };
     let delay = connection.flood_guard.delay_of_rejection(monotonic_time(), deadline.since(now()));
-    if !delay.is_zero() {
+    // Held calls must leave memory for other clients, and streams for a worker on the same connection.
+    if !delay.is_zero()
+        && budget().fill(Pool::Calls) < Fill::Half
+        && let Some(_permit) = connection.permit_for_rejection()
+    {
         Box::pin(sleep(delay)).await;
     }
 }
