@@ -16,9 +16,9 @@ impl Cluster {
         let ids = self.node_ids();
         if self.speaks() < PROTOCOL_OLDEST {
             let what = format!(
-                "this release speaks protocols {PROTOCOL_OLDEST} to {PROTOCOL}, so it can go back only to \
-                 {PREVIOUS_RELEASE}. From an older release, first upgrade all nodes to {PREVIOUS_RELEASE}. Or stop all \
-                 nodes, and start them with this release and without the setting"
+                "this release speaks protocols {PROTOCOL_OLDEST} to {PROTOCOL}. Set it to {PROTOCOL_OLDEST} to allow a downgrade \
+                 to {PREVIOUS_RELEASE}, or remove it. If nodes run an older release, first upgrade all nodes to \
+                 {PREVIOUS_RELEASE}, or stop all nodes"
             );
             return Some(("cluster.protocol_max", what));
         }

@@ -216,6 +216,18 @@ async fn count_still_matching(
     Ok(session.call(&api::CountWorkflowExecutionsRequest { namespace, query }).await?.count)
 }
 
+/// Waits until the count of a stopped job stays the same. The job stores it once more, after its last calls have ended.
+async fn await_last_count(session: &Session<'_>, job: &JobFlag) -> Result<()> {
+    let mut before = describe(session, job).await?.complete_operation_count;
+    loop {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let now = describe(session, job).await?.complete_operation_count;
+        if std::mem::replace(&mut before, now) == now {
+            return Ok(());
+        }
+    }
+}
+
 async fn terminate(session: &Session<'_>, job: &JobFlag, reason: &str) -> Result<()> {
     let has_ended =
         async || Ok(describe(session, job).await?.state() != BatchOperationState::Running);
@@ -232,6 +244,7 @@ async fn terminate(session: &Session<'_>, job: &JobFlag, reason: &str) -> Result
         identity: session.identity(),
     };
     session.call_unless_done(&request, has_ended).await?;
+    await_last_count(session, job).await?;
     session.out.line("Stopped the batch job")?;
     print(session, job).await
 }

@@ -198,7 +198,7 @@ fn format_limits(namespaces: &[NamespaceLimits]) -> String {
         };
         let number = |own, in_force| limit(own, in_force, |number| number.to_string());
         let open = number(own.open, in_force.open);
-        let stored = limit(own.stored_bytes, in_force.stored_bytes, rough_size);
+        let stored = limit(own.stored_bytes, in_force.stored_bytes, amount::exact_size);
         cells([
             &namespace.namespace,
             &number(own.requests, in_force.requests),

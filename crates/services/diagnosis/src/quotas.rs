@@ -2,7 +2,7 @@
 
 use everspan_types::{
     LimitKind, Time, Usage,
-    amount::rough_size,
+    amount::exact_size,
     stuck::{StuckCause, StuckGroup},
 };
 
@@ -16,30 +16,33 @@ pub(crate) fn warnings(
     usage: Usage,
     limit: impl Fn(LimitKind) -> Option<u64>,
 ) -> Vec<StuckGroup> {
-    let warning = |kind, used: i64, (subject, flag): (&str, &str), show: fn(u64) -> String| {
+    let warning = |kind, used: i64, (subject, flag): (&str, &str), show: fn(u64, u64) -> String| {
         let (used, limit) = (u64::try_from(used).ok()?, limit(kind)?);
         (u128::from(used) * 100 >= u128::from(limit) * WARNING_PERCENT).then(|| StuckGroup {
             cause: if used >= limit { StuckCause::QuotaFull } else { StuckCause::NearQuota },
             subject: subject.to_owned(),
             detail: format!(
-                "{} of {}. To raise it: everspan limits set -n {namespace} {flag}",
-                show(used),
-                show(limit)
+                "{}. To raise it: everspan limits set -n {namespace} {flag}",
+                show(used, limit)
             ),
             count: 1,
             since: now,
             ..StuckGroup::default()
         })
     };
-    let open =
-        warning(LimitKind::OpenExecutions, usage.open, ("open executions", "--open N"), |n| {
-            n.to_string()
-        });
+    let open = warning(
+        LimitKind::OpenExecutions,
+        usage.open,
+        ("open executions", "--open N"),
+        |used, limit| format!("{used} of {limit}"),
+    );
     let stored = warning(
         LimitKind::StoredBytes,
         usage.bytes,
         ("stored history", "--stored-bytes SIZE"),
-        rough_size,
+        |used, limit| {
+            format!("{}% of {}", u128::from(used) * 100 / u128::from(limit), exact_size(limit))
+        },
     );
     open.into_iter().chain(stored).collect()
 }
@@ -62,7 +65,7 @@ mod tests {
             [
                 "The quota of open executions is nearly full: 80 of 100. To raise it: everspan limits set -n shop \
                  --open N",
-                "The quota of stored history is full, so new starts are rejected: 10 GiB of 10 GiB. To raise it: \
+                "The quota of stored history is full, so new starts are rejected: 100% of 10 GiB. To raise it: \
                  everspan limits set -n shop --stored-bytes SIZE"
             ]
         );

@@ -3,6 +3,7 @@
 use everspan_types::{
     link_template::{LinkTemplates, LinkValues},
     notification::{Notification, NotificationSubject, WorkflowClose},
+    stuck::StuckCause,
 };
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use url::Url;
@@ -51,8 +52,14 @@ impl PageLinks {
             NotificationSubject::Closed(run) => {
                 self.to(&format!("workflows/{}/{}", segment(&run.workflow_id), run.run_id))
             }
+            NotificationSubject::Stuck { cause, .. } if is_quota(cause) => self.to("overview"),
             NotificationSubject::Stuck { filter, .. } => self.list(filter),
             NotificationSubject::Gap(_) | NotificationSubject::Test => self.to("notifications"),
         }
     }
+}
+
+/// True if the cause with this name is about a namespace's quota, and not about executions.
+pub(crate) fn is_quota(cause: &str) -> bool {
+    [StuckCause::NearQuota, StuckCause::QuotaFull].map(StuckCause::name).contains(&cause)
 }

@@ -141,6 +141,9 @@ fn line(
             }
             closed_text(run, events.len() as u64)
         }
+        NotificationSubject::Stuck { cause, message, .. } if crate::links::is_quota(cause) => {
+            escape(message)
+        }
         NotificationSubject::Stuck { message, count, .. } => {
             let are = if *count == 1 { "is" } else { "are" };
             format!("{} {are} stuck: `{}`", many(*count, "execution"), escape(message))
