@@ -20,6 +20,7 @@ from temporalio.client import Client
 from support import harness
 from support.builds import RUN_TIMEOUT, build_go
 from support.polling import PATIENCE
+from support.tools import last_release
 
 pytestmark = pytest.mark.everspan
 
@@ -82,26 +83,33 @@ async def test_a_cluster_with_data_copies_only_what_it_must(
     assert replaced / 4 < added < replaced
 
 
-async def test_segments_bound_the_database_writes_of_a_workflow_in_a_full_shard(
+async def test_segments_halve_the_database_writes_of_a_workflow_in_a_full_shard(
     driver: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`steady_state.py`, scaled down. Checkpoints begin after a number of bytes, not of seconds."""
     benchmark, server = module("steady_state"), str(harness.program("everspan"))
     monkeypatch.setattr(benchmark.go_driver, "PROGRAM", driver)
     options = benchmark.parser().parse_args(["--server", server])
-    settings = benchmark.FILL_SETTINGS | {"SHARDS_COUNT": 1}
-    ports, runs = [harness.free_port() for _ in range(9)], 20_000
-    with closing(benchmark.LocalCluster(server, tmp_path, ports, settings, True)) as cluster:
+    # The released build can still write without segments, at this protocol.
+    released = str(last_release())
+    settings = benchmark.FILL_SETTINGS | {"SHARDS_COUNT": 1, "CLUSTER_PROTOCOL_MAX": 16}
+    ports, runs, written = [harness.free_port() for _ in range(9)], 20_000, []
+    with closing(benchmark.LocalCluster(released, tmp_path, ports, settings, True)) as cluster:
         state = benchmark.SteadyState(options, cluster, runs)
         await state.fill()
-        async with state.serving({"STORAGE_CHECKPOINT_BYTES": 1 << 20}) as requests:
-            before = state.totals()
-            # A flood would outrun the checkpoints, which then grow and write less for each run.
-            for _ in range(300):
-                await state.add(requests, "fill", 10)
-            written = (state.totals() - before)["database"] / 3_000
-            assert (await requests({"action": "count"}))["runs"] == runs
-    assert written < 55_000, written
+        for binary, protocol in ((released, 16), (server, 0)):
+            cluster.binary = binary
+            small = {"STORAGE_CHECKPOINT_BYTES": 1 << 20, "CLUSTER_PROTOCOL_MAX": protocol}
+            async with state.serving(small) as requests:
+                before = state.totals()
+                # A flood would outrun the checkpoints, which then grow and write less for each run.
+                for _ in range(300):
+                    await state.add(requests, "fill", 10)
+                written.append((state.totals() - before)["database"] / 3_000)
+                assert (await requests({"action": "count"}))["runs"] == runs
+    plain, segmented = written
+    print(written)
+    assert segmented < min(plain / 2, 55_000), written
 
 
 def test_the_relay_delays_both_directions(driver: pathlib.Path) -> None:

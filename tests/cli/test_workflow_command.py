@@ -20,6 +20,7 @@ from temporalio.worker import Replayer, UnsandboxedWorkflowRunner, Worker
 
 from command import Cli
 from support import harness
+from support.concurrency_limits import Limits
 from support.harness import binary, run_everspan
 from support.polling import until
 from work import CliTalk, started, status, working
@@ -348,12 +349,14 @@ async def test_a_reset_checks_more_than_a_page_of_runs(own: Cli, name: str) -> N
     assert "105 of 105 runs" in asked.stderr and "were checked" not in asked.stderr, asked.stderr
 
 
-def test_a_batch_job_has_only_the_rate_that_it_asks_for(own: Cli, name: str) -> None:
-    for flags, rate in [((), "as idle capacity allows"), (("--rps", "5000"), "5000 per second")]:
-        these = ("-q", f"TaskQueue = '{name}'", "--yes", *flags)
-        job = own.json("workflow", "cancel", *these)["batchJobId"]
-        shown = harness.run_everspan("batch", "describe", "--job-id", job, "--address", own.address)
-        assert rate in shown.stdout, shown
+def test_a_batch_job_has_only_the_rate_that_it_asks_for(tmp_path: pathlib.Path) -> None:
+    with harness.process(tmp_path, tmp_path / "data") as node:
+        cancel = ["workflow", "cancel", "-q", "TaskQueue = 'q'", "--yes", "--json"]
+        for flags, rate in [([], 0), (["--rps", "5000"], 5000)]:
+            done = harness.run_everspan(*cancel, *flags, "--address", node.address, check=True)
+            job = json.loads(done.stdout)["batchJobId"]
+            details = Limits(node.http).call("DescribeBatchJob", job_id=job)
+            assert details.get("per_second", details.get("perSecond", 0)) == rate, details
 
 
 async def test_batch_jobs(own: Cli, cli: Cli, name: str) -> None:

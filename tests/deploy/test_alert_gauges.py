@@ -286,6 +286,11 @@ def uncounted_shards(site: IdleCluster, name: str) -> None:
     becomes(lambda: series(site.nodes, name, "list"), [("backlog", 0), ("stuck", 0)])
 
 
+def timer_delay_seconds(site: IdleCluster, name: str) -> None:
+    """Each node has the gauge, and no timer is late."""
+    becomes(lambda: [n < 5 for (n,) in series(site.nodes, name)], [True] * len(site.nodes))
+
+
 def shard_actors(site: IdleCluster, name: str) -> None:
     """Each node has the gauge, also one that leads nothing."""
 
@@ -459,6 +464,7 @@ CASES: dict[str, Callable[[IdleCluster, str], None]] = {
     "everspan_stuck_executions": stuck_executions,
     "everspan_task_backlog": task_backlog,
     "everspan_task_backlog_age_seconds": task_backlog_age,
+    "everspan_timer_delay_seconds": timer_delay_seconds,
     "everspan_uncounted_shards": uncounted_shards,
     "process_max_fds": max_fds,
     "process_open_fds": open_fds,

@@ -198,8 +198,8 @@ def test_left_overs_and_a_soft_deletion_do_not_end_the_start(tmp_path: pathlib.P
     ("dynamic", "variables", "words"),
     [
         ("", {"DYNAMIC_CONFIG_FILE_PATH": "config"}, "DYNAMIC_CONFIG_FILE_PATH: cannot read"),
-        ("limit.blobSize.error:\n- value: [1\nb:", {}, "line 2 is not plain YAML"),
-        ("a: b: c\n\nlimit.blobSize.error: {", {}, "line 3 is not plain YAML"),
+        ("limit.blobSize.error:\n- value: [1\nb:", {}, "line 3 is not plain YAML"),
+        ("a: b: c\n\nlimit.blobSize.error: {", {}, "line 1 is not plain YAML"),
         ("a: 1\nnonsense", {}, "line 2 is not plain YAML"),
         ("limit.blobSize.error:\n- value: 5", {}, "limit.blobSize.error: 5 is not between"),
         ("", {"DEFAULT_NAMESPACE_RETENTION": "soon"}, "DEFAULT_NAMESPACE_RETENTION: "),

@@ -14,7 +14,7 @@ from temporalio.service import RPCError
 from helpers import working
 from movable import QUEUE, Chain, Waits
 from pair import Pair
-from support.harness import Server, process
+from support.harness import Server, process, run_everspan
 from support.moving.clients import workers
 from support.moving.history_files import MODES, bring, command, export, namespace
 from support.polling import eventually
@@ -43,8 +43,12 @@ async def check_is_shown(client: Client, run_id: str) -> None:
         client, "workflow", "describe", "-w", "order", "-r", run_id
     )
     assert command(client, "workflow", "list").count("Read-only import") == 1
-    assert "Not stuck: 1 read-only import" in command(client, "stuck")
-    [line] = json.loads(command(client, "stuck", "--json"))["delays"]
+    # Other runs of a stored case have long waited for a worker, which sets the exit code.
+    stuck = ["stuck", "--address", client.service_client.config.target_host, "-n", client.namespace]
+    assert "Not stuck: 1 read-only import" in run_everspan(*stuck).stdout
+    found = json.loads(run_everspan(*stuck, "--json").stdout)
+    assert all(group["cause"] == "no_worker" for group in found.get("groups", []))
+    [line] = found["delays"]
     assert (line["cause"], line["filter"]) == ("inactive_copy", COPIES)
 
     await client.workflow_service.delete_workflow_execution(
@@ -53,7 +57,7 @@ async def check_is_shown(client: Client, run_id: str) -> None:
             workflow_execution={"workflow_id": "order", "run_id": run_id},
         )
     )
-    assert command(client, "stuck") == f"Nothing is stuck in the namespace {client.namespace}\n"
+    assert not json.loads(run_everspan(*stuck, "--json").stdout).get("delays")
 
 
 async def await_marked(client: Client) -> None:

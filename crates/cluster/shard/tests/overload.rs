@@ -46,7 +46,7 @@ impl Leader {
     fn start_sized(&mut self, payload_bytes: usize) -> Option<String> {
         let workflow_id = self.changes.to_string();
         // Random bytes, which do not compress.
-        let words = std::iter::successors(Some(self.changes), |word| Some(mix(*word)));
+        let words = std::iter::successors(Some(mix(self.changes + 1)), |word| Some(mix(*word)));
         let data: Vec<u8> = words.flat_map(u64::to_le_bytes).take(payload_bytes).collect();
         let payload = Payload { data: data.into(), ..Payload::default() };
         let call = api::StartWorkflowExecutionRequest {

@@ -318,6 +318,8 @@ impl Family {
 fn permit_passes_to_surviving_descendant_before_queued_workflow() {
     let mut family = Family::stored(include_str!("stored/shared-with-grandchild.hex"));
     assert_eq!(family.gate(), ["parent", "waiter"]);
+    // A new leader does so, and the grandchild then holds a permit of its own.
+    family.finish_audit();
     family.work("parent", vec![completion()]);
     family.deliver();
     assert_eq!(family.gate(), ["grandchild", "waiter"]);

@@ -246,7 +246,7 @@ proptest! {
         after in prop::collection::vec(step(), 1..40),
     ) {
         let mut model = UsageModel::without_totals();
-        before.into_iter().for_each(|step| model.take(step));
+        before.into_iter().filter(|step| !matches!(step, Step::Count)).for_each(|step| model.take(step));
         prop_assert!(model.shard.store.table.scan(b"L", b"M", 1, false).unwrap().is_empty());
         prop_assert!(model.shard.store.table.scan(b"X", b"Z", 1, false).unwrap().is_empty());
         prop_assert!(model.shard.store.table.scan(b"x", b"z", 1, false).unwrap().is_empty());

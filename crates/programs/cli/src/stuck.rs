@@ -367,10 +367,9 @@ mod tests {
 
     #[test]
     fn stuck_causes_are_wrapped_to_terminal_width() {
-        let old = StuckGroup { cause: "no_worker".into(), subject: "mail".into(), ..group("", 2) };
         let groups = vec![
             group("pay fails: \u{1b}[2J the bank refused the card again", 212),
-            old,
+            group("No worker polls queue mail", 2),
             group("Shard 3 has no leader", 0),
         ];
         let delays = vec![group("All 2 workers are busy", 1)];
@@ -381,7 +380,7 @@ mod tests {
                 "STUCK  FOR         CAUSE",
                 r"212    1 h 11 min  pay fails: \u{1b}[2J the bank",
                 "                   refused the card again",
-                "2                  No worker polls queue mail",
+                "2      1 h 11 min  No worker polls queue mail",
                 "?                  Shard 3 has no leader",
                 "4                  Other causes",
                 "Not stuck: All 2 workers are busy",

@@ -14,6 +14,9 @@ use prost::Message;
 const ONLY_THE_SECOND: [&str; 3] =
     ["1130620917 13083 0", "1162000774 82826 0", "1162078989 4611 0"];
 
+/// The Temporal server gives up on a spec whose exclusions cover all times. Here it has no next time.
+const ALL_EXCLUDED: [&str; 2] = ["0 -", "0 x"];
+
 const SEED: &str = "0a1b2c3d-0000-4000-8000-000000000001-nightly";
 
 fn number<T: FromStr>(text: &str) -> T {
@@ -103,7 +106,7 @@ fn schedule_times_and_cron_backoffs_match_recorded_temporal_results() {
             _ => continue,
         };
         compared += 1;
-        if answer != line && !ONLY_THE_SECOND.contains(&line) {
+        if answer != line && !ONLY_THE_SECOND.contains(&line) && [&*answer, line] != ALL_EXCLUDED {
             let what = match &subject {
                 Subject::Compiled(spec) => format!("{:?}", spec.canonical()),
                 Subject::Cron(cron) => format!("{cron:?}"),

@@ -44,6 +44,7 @@ impl TestRun {
             let Phase::Offered { endpoint, .. } = &mut request.phase else { panic!() };
             endpoint.id.clear();
         }
+        run.offered = waiting_deliveries(&run.state).collect();
         run
     }
 
