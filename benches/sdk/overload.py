@@ -115,15 +115,14 @@ async def measure(cluster: Cluster, kind: str, load: float) -> None:
 
 async def run(options: argparse.Namespace) -> None:
     print(HEADER)
-    # A flood of starts leaves a backlog, so each gets new nodes.
-    for load in options.start_loads:
+    loads = [("start", load) for load in options.start_loads]
+    for kind, load in loads + [(kind, options.read_load) for kind in options.reads]:
+        # A flood leaves a backlog, so each gets new nodes.
         async with new_cluster(options) as cluster:
-            await measure(cluster, "start", load)
-    if options.reads:
-        async with new_cluster(options) as cluster:
-            await cluster.driver({"kind": "fill", "runs": options.runs, "callers": 64})
-            for kind in options.reads:
-                await measure(cluster, kind, options.read_load)
+            if kind != "start":
+                runs = options.runs if kind == "count" else 0
+                await cluster.driver({"kind": "fill", "runs": runs, "callers": 64})
+            await measure(cluster, kind, load)
 
 
 def main() -> None:
